@@ -75,7 +75,8 @@ pub struct ReadRequest {
     /// enough.
     pub at_least: Option<CausalContext>,
     /// The part of `at_least` that not every replica is known to have seen. Only this part must be found in the
-    /// replies. Any replica's reply covers the rest, even if its row has been reaped.
+    /// replies. The other writes may have been deleted and reaped since, so any replica's reply counts as covering
+    /// them.
     pub unsettled: Option<Box<CausalContext>>,
     /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None` means that there is no
     /// limit.
@@ -219,7 +220,8 @@ impl Read {
 
         match event {
             Event::Wake => self.on_wake(now, &mut actions),
-            // The driver's reply to a request for permission to hedge: true if the budget allows it.
+            // A replica was late, so the read has asked the driver whether the node's budget allows a *hedge*, an extra
+            // request.
             Event::MayHedge(true) if !self.is_answered => {
                 mode = FetchMode::Hedge;
                 self.ask_one_more(now, &mut actions);
@@ -232,6 +234,7 @@ impl Read {
                 self.store_took = Some(now.saturating_sub(self.began));
                 self.on_value(self.plan.this, ReplicaValue::of(stored, ReplyContent::Object));
             }
+            // The disk is too slow to take the read.
             Event::NotReadHere => self.on_busy(self.plan.this),
             Event::MergedHere(Ok(())) => self.on_repaired(self.plan.this),
             Event::MergedHere(Err(_)) => self.on_failed(self.plan.this),
@@ -334,7 +337,7 @@ impl Read {
         replica.holds = holds;
         replica.pending = PendingRequest::Nothing;
 
-        // If a trusted replica has the digest of an untrusted copy, that copy is merged, and need not be fetched.
+        // An untrusted copy was set aside. If a trusted replica reports the same digest, `confirm` merges it after all.
         for replica in &self.replicas {
             if let HeldCopy::Digest(digest) = replica.holds {
                 self.merged.confirm(digest);
@@ -377,6 +380,8 @@ impl Read {
         if self.is_answered && self.before_write.is_none() {
             // The copies that were set aside as untrusted were no part of the answer, but take part in the repair.
             self.merged.merge_untrusted();
+            // `fetch` gets the objects behind digests that are not merged yet. `repair` sends the merge to stale
+            // replicas.
             self.fetch(now, FetchMode::Wait, actions);
             self.repair(now, actions);
         }
@@ -386,7 +391,8 @@ impl Read {
     /// impossible. Otherwise asks more replicas.
     fn answer_or_ask(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         match self.plan.quorum.decision() {
-            // The votes lack a write that the client has seen (`at_least`), which another replica may have.
+            // The votes lack a write that the client has seen (`at_least`). `ask_all` asks the remaining nodes for it,
+            // and fails the read once none of them can have it.
             Decision::Satisfied if !self.covers_client_context() => self.ask_all(now, actions),
             // Only fallbacks without a hint have voted, which says nothing about what the replicas hold.
             Decision::Satisfied if self.has_only_empty_fallbacks() => self.answer_unavailable(actions),
@@ -394,6 +400,8 @@ impl Read {
                 let answer = self.read_answer();
                 self.answer(Ok(answer), actions);
             }
+            // Too many replicas have failed. The read goes on only if fallbacks or busy replicas can still supply
+            // votes.
             Decision::Impossible => {
                 let can_continue = self.ask_fallbacks(now, actions) || self.wait_for_busy(now);
                 if !can_continue {
@@ -407,7 +415,7 @@ impl Read {
         }
     }
 
-    /// Updates the tally. A replica votes once its copy is part of the merge, or if it holds nothing.
+    /// Updates the tally. A replica votes once its copy is part of the merge, or if it holds nothing (`accounts_for`).
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {

@@ -3,18 +3,19 @@
 //! If a replica is down, fails or is silent, the next fallback in the preference list is asked to keep a hint for it.
 //! The fallback's acknowledgement counts instead of the replica's.
 //!
-//! If no replica can be reached, a fallback coordinates the write. It creates the dot, based on the hints that it keeps
-//! for the replicas, and counts as the first fallback itself.
+//! Rarely, no replica can be reached, and a fallback coordinates the write (`coordinate_as_fallback`). It creates the
+//! dot, based on the hints that it keeps for the replicas, and counts as the first fallback itself.
 //!
 //! For example, with W = 2, replica A coordinates, B is down and C is cut off. Fallback D is asked for B at once, and
 //! its acknowledgement makes two votes. If D is silent too, `replace_silent_replicas` later asks the next fallbacks for
 //! B and C.
 //!
-//! `fallbacks` records which fallback stands in for which replica, `plan.quorum` counts the votes (acknowledgements),
-//! and `plan.this` is this node. `steps` numbers the open requests, so that replies can be matched to them.
+//! `fallbacks` records which fallback stands in for which replica. `plan.quorum` has one vote (acknowledgement) for
+//! each replica, which the replica or one of its fallbacks can cast. `plan.this` is this node. `steps` numbers the open
+//! requests, so that replies can be matched to them.
 //!
-//! A *round* is the replication of one version. A blind write can need a second one: if the replicas report versions
-//! that the coordinator lacked, it writes the value again with a later dot, to replace them.
+//! `phase.round()` is the version that is being replicated, with its state. It is `None` until this node's store has
+//! created the version.
 
 use rondo_ring::NodeId;
 use rondo_simulation::reached;
@@ -41,13 +42,16 @@ impl Write {
             return;
         }
 
-        // The forwarding timeout is how long a forwarded write waits for one node before another is asked too.
+        // Choose when `replace_silent_replicas` runs. A write from a client gives the replicas as long as a forwarded
+        // write would wait for one node before it asked another (`forward_timeout`).
         let patience = match self.request.origin {
             Origin::Client { .. } => self.timers.forward_timeout(),
-            // A forwarded write must be answered before its sender turns to another node.
+            // This write was forwarded, so its sender turns to another node after that time. Half of it leaves the
+            // fallbacks time to reply before then.
             Origin::Peer { .. } => self.timers.forward_timeout() / 2,
         };
-        // However late the write is already, the nodes that were just asked get the time that a fallback has to reply.
+        // That time counts from the start of the write, and may be over already. The nodes that were just asked still
+        // get a short time to reply (`fallback_patience`).
         let earliest = now + self.timers.fallback_patience();
         let check_at = (self.began + patience).max(earliest);
         actions.push(Action::WakeAt(check_at.min(self.request.deadline)));
@@ -58,9 +62,10 @@ impl Write {
         let round = self.phase.round_mut();
         let step = self.steps.open(fallback, ReplicaTask::Hint);
 
-        // `Rewriting`: the second round has begun, but this node's store has yet to make its version, and may refuse
-        // to. So the fallback gets the first version. Its acknowledgement must not count for the second round, which is
-        // what marking the step as outdated ensures.
+        // Rare: a write without a context has missed versions on other replicas, and is being written again to replace
+        // them (its *second round*). In the state `Rewriting`, this node's store has yet to make that second version,
+        // so the fallback gets the first. Its acknowledgement must not count as a vote for the second, which marking
+        // the step as outdated ensures.
         if round.here == LocalCommit::Rewriting {
             self.steps.outdate(|open| open.number == step);
         }
@@ -78,10 +83,12 @@ impl Write {
     /// acknowledges first, counts. Without this, a replica that is cut off, but still believed to be up, would make the
     /// client wait until its deadline (C18).
     pub(super) fn replace_silent_replicas(&mut self, now: Now, actions: &mut Actions) {
+        // No further vote is needed, or there is no version to send yet.
         if self.is_answered || self.phase.round().is_none() {
             return self.wake_at_deadline(actions);
         }
 
+        // The vote that this node casts waits for its own disk, and gets no fallback.
         let own_vote = self.represented_replica();
         let mut silent = self.plan.write_set_nodes();
         silent.retain(|replica| *replica != own_vote && self.plan.quorum.is_pending(*replica));
@@ -112,6 +119,7 @@ impl Write {
     pub(super) fn coordinate_as_fallback(&mut self, actions: &mut Actions) {
         assert!(self.request.quorum == QuorumKind::Sloppy, "C1: in a strict quorum only a replica coordinates");
         let this = self.plan.this;
+        // This node is assigned by hand below, so `assign` must not choose it for a second replica.
         self.fallbacks.exclude(&[this]);
 
         // The replicas whose hints this node keeps itself.
@@ -128,13 +136,15 @@ impl Write {
                 hint_for.push(replica);
             }
         }
+        // There are too few fallbacks to reach W.
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.answer_unavailable(actions);
         }
 
         self.wake_at_deadline(actions);
-        // The write has no version yet. `UpdateHints` has this node's store create it and keep it as a hint, provided
-        // that it can begin by `begin_until`. The other fallbacks then get it from `send_to_fallbacks`.
+        // The write has no version yet. `UpdateHints` has this node's store create it and keep it as a hint. The other
+        // fallbacks then get it from `send_to_fallbacks`. A forwarded write must not begin after `begin_until`, when
+        // its sender turns to another node.
         self.phase.enter_before_version(Phase::Updating);
 
         let key = self.request.key.clone();

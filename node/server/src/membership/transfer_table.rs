@@ -3,7 +3,8 @@
 //! When the topology changes, a node copies the partitions that it gains, and removes its *leftovers*: the rows of
 //! partitions of which it is not a replica. The state machine [`Transfers`] decides what to do next, and
 //! `background/transfers.rs` does it. The membership task reads the same machine, to report progress to the voters and
-//! to learn when this node may install a topology or leave the cluster.
+//! to learn when this node may leave the cluster, or *install* a topology: put it into effect, and take writes under
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +33,8 @@ pub(crate) struct TransferTable {
     pub(crate) removed: Notify,
     /// Notified after each [`step`](Self::step): a copy has made progress, or the topology has changed.
     stepped: Notify,
-    /// Notified when no more rows are about to arrive. Finished copies wait for this, so that they share one sync of
-    /// the disk. It is separate from `stepped`, so that they do not wake after every step.
+    /// Notified when no copy expects further rows for now. A finished copy waits for this before it syncs the disk, so
+    /// that several copies share one sync. It is separate from `stepped`, so that they do not wake after every step.
     pub(crate) quiet: Notify,
 }
 
@@ -54,12 +55,14 @@ impl TransferTable {
     /// Has the background task remove this node's leftovers of the partitions that it gains in `topology`, and waits
     /// until they are gone. The node may then install the topology (A7).
     ///
-    /// Leftovers have missed deletes, so they must not mix with the new copy. They cannot be removed after the
-    /// installation, because new writes, which this node acknowledges, would go with them.
+    /// For example, this node gave up partition 7 last week, still has some of its rows, and now gets it back. Those
+    /// rows have missed deletes, so they must not mix with the new copy. They cannot be removed after the installation,
+    /// because new writes, which this node acknowledges, would go with them.
     ///
-    /// A node may already be a replica of a partition for only some buckets: in the fourth slot, it has those with N =
-    /// 5, but its rows of buckets with N = 3 are leftovers. The topology knows the N only of buckets whose N has
-    /// changed. `n_min` is the smallest N of all others, which tells whether any of them can have such leftovers.
+    /// Leftovers can also be a part of a partition. Its fourth replica stores the buckets with N = 5, but any rows that
+    /// it has of buckets with N = 3 are leftovers. Finding those takes each bucket's N, which the topology lists only
+    /// if it was ever changed. `n_min` is the smallest N of all other buckets: a replica in the first `n_min` slots
+    /// stores them all, and has no such leftovers.
     pub(crate) async fn prepare(&self, topology: &Topology, n_min: ReplicationFactor) {
         // `may_install` also queues the removals, and records the topology as prepared once they are done.
         while !self.machine.lock().may_install(topology, n_min) {

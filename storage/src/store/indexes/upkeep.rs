@@ -12,8 +12,9 @@
 //! Ready      queries use the index
 //! ```
 //!
-//! The phases are called so because only a key with a value has a *name*, the row by which listings find it. An index
-//! that is dropped, or may be damaged, is *reset* to `Clearing`.
+//! A *name* is the row by which listings find a key, and only a key with a value has one. So `Named` scans the names.
+//! `Unnamed` has work only in a bucket of documents during an upgrade. An index that is dropped, or may be damaged, is
+//! *reset* to `Clearing`.
 //!
 //! Each page goes through these steps:
 //!
@@ -85,9 +86,11 @@ enum IndexTask {
 }
 
 impl Indexes<'_> {
-    /// Does the next step, on a thread that may wait for the disk. It returns [`Rebuild::Advanced`] after a full page,
-    /// and the caller may then pause. [`Rebuild::Waiting`] means to call again shortly, once the queued writes are
-    /// done. After an error or [`Rebuild::Finished`], call it again in a second.
+    /// Does the next step, on a thread that may wait for the disk. The result says when to call again:
+    ///
+    /// - [`Rebuild::Advanced`]: a page is done, and its phase has more. The caller may pause first.
+    /// - [`Rebuild::Waiting`]: shortly, once the queued writes are done.
+    /// - [`Rebuild::Finished`] or an error: in a second.
     pub fn advance(&self) -> Result<Rebuild, StoreError> {
         let store = self.core;
         let mut upkeep = self.upkeep.lock();
@@ -99,7 +102,8 @@ impl Indexes<'_> {
             return Ok(Rebuild::Waiting);
         }
 
-        // Steps 2 and 3 of the previous page.
+        // The progress of the previous page is written now. Put it into effect (step 2), and note the writes in flight,
+        // which may still follow the old phase. The next call waits for them (step 3).
         if let Some(queued) = upkeep.queued.take()
             && let Some(id) = &upkeep.last_index
         {
@@ -108,7 +112,7 @@ impl Indexes<'_> {
             return Ok(Rebuild::Waiting);
         }
 
-        // Step 1 of the next page.
+        // Queue the entries and the progress of the next page (step 1).
         let Some((id, progress, task)) = store.indexes.next_task(&*store.engine, upkeep.last_index.as_ref())? else {
             return Ok(Rebuild::Finished);
         };
@@ -116,10 +120,14 @@ impl Indexes<'_> {
         upkeep.last_index = Some(id.clone());
 
         let next = IndexPage { store, id: &id, progress: &progress, generation }.run(task)?;
+        // `after` is the last row processed. It is empty when a new phase begins.
         let page_was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
 
-        // Once the indexes are reset, the engine may drop damaged rows, and records that outside its commit log. If a
-        // crash then undid the reset, an index with missing entries would count as ready. So a reset is synced.
+        // A reset is synced, because of this rare sequence:
+        //
+        // 1. The engine finds damaged rows, so the indexes are reset.
+        // 2. The engine drops those rows, and records that at once, outside its commit log.
+        // 3. If a crash now undid the reset, an index with missing entries would count as ready.
         let durability = if task == IndexTask::Reset { Durability::Fsync } else { Durability::Interval };
         store.write_entries(SmallVec::from([id.progress_write(next.as_ref())]), generation, durability)?;
         upkeep.awaited = Some(store.writes.in_flight.earlier());
@@ -129,7 +137,8 @@ impl Indexes<'_> {
     }
 }
 
-/// Makes writes and queries follow the progress that has left the engine's queue. Fails if it may not be on disk.
+/// Makes writes and queries follow the progress that has left the engine's queue. Fails if any write has failed since
+/// it was queued, which raises the engine's generation, because the progress may then not be on disk.
 fn put_into_effect(store: &StoreCore, id: &IndexId, queued: QueuedProgress) -> Result<(), StoreError> {
     if store.engine.generation() != queued.generation {
         return Err(EngineError::Write("a write failed during the step".into()).into());
@@ -155,11 +164,12 @@ impl LocalIndexes {
         engine: &dyn Engine,
         last: Option<&IndexId>,
     ) -> Result<Option<(IndexId, Progress, IndexTask)>, StoreError> {
+        // Rarely, the engine has unreadable rows whose loss could make an index wrong.
         let is_damaged = engine.damage().iter().any(concerns_indexes);
 
-        // `is_incomplete`: the progress rows were damaged when the store opened, so writes have not updated their
-        // indexes. Now that the rows can be read, add those indexes to `held`, the list of this disk's indexes, and
-        // build them from the beginning.
+        // Rare (`is_incomplete`): the progress rows were damaged when the store opened, so it did not know of those
+        // indexes, and writes have not updated them. Now that the rows can be read, add the indexes to `held`, the list
+        // of this disk's indexes. They start over from `Clearing`, the default progress.
         if !is_damaged && self.table.lock().is_incomplete {
             let stored = progress::read_all(engine)?;
             let mut table = self.table.lock();
@@ -244,6 +254,9 @@ impl IndexPage<'_> {
                 let (count, next) = self.add_entries(Keyspace::Names, &names_prefix, key_of)?;
                 Ok(Progress { done: progress.done + count as u64, ..next })
             }
+            // Compatibility: an earlier release does not add the entries of an expired document again when it is
+            // renewed, so such documents must keep them. Once the cluster version allows *lean* indexes, this is
+            // skipped.
             Phase::Unnamed if self.store.buckets.gate(bucket).holds_documents() && !self.store.indexes.are_lean() => {
                 // The deleted and expired keys of all buckets are listed together.
                 let key_of = |row: &Bytes| Key::from_row(row_of_dead(row)).ok().filter(|key| key.bucket() == bucket);

@@ -8,12 +8,17 @@
 //! client's context (`seen`) and two new dots: `head` for the entry that stands for the whole write, and `dot` for the
 //! other entries.
 //!
-//! A key can expire and be written again. A `Life` is the writes from one creation of the document to its expiry. The
-//! entries of an earlier life stay for a while, hidden from readers, because another replica may have renewed its TTL.
+//! For example, n1 has `{"count":1,"price":3}`, and a client that has read it patches `count` to 2. The draft removes
+//! the old entry of `count` and the old head. It adds an entry for the 2 with the dot n1:20, and a head with n1:21. The
+//! entry of `price` stays. That is the main path. Most other code in this file serves two rare cases.
 //!
-//! Several rules here keep a JSON object whole (D5). A PUT with a context is *partial*: it stores only the values that
-//! its client has changed. If Ann changes `count` in `{"count":1,"price":3}` while Bob removes that object, only her
-//! `count` would be left. The object would be *torn*.
+//! The first is a key that expires and is written again. A `Life` is the writes from one creation of the document to
+//! its expiry. The entries of an earlier life stay for a while, hidden from readers, because another replica may have
+//! renewed its TTL.
+//!
+//! The second is a JSON object that is changed and removed concurrently (D5). A PUT with a context is *partial*: it
+//! stores only the values that its client has changed. If Ann changes `count` in `{"count":1,"price":3}` while Bob
+//! removes that object, only her `count` would be left. The object would be *torn*.
 
 use std::cell::LazyCell;
 
@@ -51,23 +56,28 @@ impl Object {
     /// Like [`edit`](Self::edit), for any cluster version. Also returns the receipt that the row needs if the request
     /// has an id.
     ///
-    /// `footing` is what the author can assume about the other replicas. It is *exact* from cluster version 8 on: an
-    /// ambiguous write is then refused instead of guessed.
+    /// `footing` is what the writing node can assume about the other replicas. `footing.is_exact` is true from cluster
+    /// version 8 on. A write whose context is too vague for a correct merge is then refused, instead of being applied
+    /// by a best guess.
     pub fn edit_on(
         &mut self,
         edit: &Edit,
         author: &Author<'_>,
         footing: ReplicaAssumptions,
     ) -> Result<(CausalContext, Receipt), DocumentError> {
+        // The caller takes two dots for a write. From cluster version 8 on they are consecutive, such as n1:20 for the
+        // fields and n1:21 for the head. A receipt stores only the head's, and `fields_dot` gets the other by
+        // subtracting 1.
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
 
-        // `seen_fields` come from the client's context token, and record the values that it has read. If its context
-        // also covers an earlier life, they include `last_life`, the part of the context that is in the present life.
+        // `seen_fields` come from the client's context token, and record the values that it has read. Rarely, the key
+        // has expired and was written again before that read. The client's context then also covers hidden entries from
+        // before the expiry, and `seen_fields` include `last_life`, the context without them.
         //
-        // A PUT uses only that part. It removes the fields that its context covers and its body lacks, and so would
-        // remove the hidden fields of the earlier life one by one. A late renewal of that life could then bring back a
-        // torn object.
+        // A PUT uses `last_life` as its context. It removes the fields that its context covers and its body lacks, and
+        // so would otherwise remove the hidden fields one by one. If a renewal of the old TTL then arrived, readers
+        // would get an object with missing members.
         let mut seen_fields = SeenFields::read(&edit.seen_fields);
         let is_put = matches!(edit.action, Action::Replace(_));
         let last_life = if is_put { seen_fields.take_last_life() } else { None };
@@ -87,7 +97,8 @@ impl Object {
 
         // A delete adds its client's context to the object's, and so also removes the writes that the client has seen
         // but that have yet to arrive here. Other writes must not do so: fields that they leave unchanged would count
-        // as replaced when they arrive.
+        // as replaced when they arrive. The same goes for a delete that has kept an object to avoid tearing it
+        // (`has_spared`).
         let removes_everything = matches!(edit.action, Action::Delete) && !has_spared;
         if removes_everything && let Some(seen) = author.seen {
             self.context.join(seen);
@@ -113,13 +124,18 @@ impl Object {
         // The stored entries, plus corrections to counters for increments that have expired or were applied twice.
         let held = self.entries_with_derived(author.dot);
         let held = held.to_vec();
+        // `at` ends the last life if it has expired by now, so that this write begins a new one.
         let life = Life::of(held.iter().copied()).at(author.now_us);
 
         let mut draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing);
         let mut entries = draft.finish(&self.context)?;
 
-        // Find the objects that this write removes, and in which a partial PUT that its client has not seen would keep
-        // some members. If there are any, the write is drafted again, and then *spares* (keeps) them whole.
+        // Rare: this write would tear an object. Ann's PUT has changed only `count`, and this write removes the object
+        // around it without having seen her PUT. It removes only what its client has seen, which would leave just her
+        // `count`. So the write is drafted again, and then *spares* (keeps) such objects whole.
+        //
+        // `partial` has the entries of the PUTs that the client has not seen. Each such PUT has left a *mark*, an entry
+        // by which it is found.
         let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
@@ -151,25 +167,32 @@ impl Object {
 
     /// Adds a write to its client's context, as a range of the instance's counters.
     ///
-    /// Suppose that the instance's previous write has the dots 10 (fields) and 11 (head), and that this write's fields
-    /// have 20. The instance has written nothing in between, so the range 12 to 20 is always safe. If the client has
-    /// seen 10, the range is 11 to 20, and joins the one that it has. A series of writes then does not grow the
-    /// context.
+    /// A context stores ranges, so adding only the write's dot would make it grow with each write. Suppose that the
+    /// instance's previous write to this key has the dots 10 (fields) and 11 (head), and that this write's fields have
+    /// 20:
+    ///
+    /// - The instance has written nothing to the key in between, so the range 12 to 20 is always safe to add.
+    /// - If the client has seen 10, the head 11 is added too. The range 11 to 20 then joins the one that it has.
     fn with_own_write(&self, mut seen: CausalContext, author: &Author<'_>) -> CausalContext {
         // `fields_dot` gives the dot before a head.
         let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
         let previous_fields = fields_dot(previous_head);
 
         let after = if seen.contains(previous_fields) { previous_fields } else { previous_head };
+        // On a fallback, the range must not reach below `knows_after`, because it may have dropped its writes up to
+        // there.
         seen.insert_range(after.counter.max(author.knows_after), author.dot);
         seen
     }
 
     /// The context for the response to the write with this dot. `seen` covers that write, and what its client had seen.
     ///
-    /// If the document has a change that the client has not seen, the result covers no more than `seen` (V6). If it
-    /// covered what that change has replaced, the client's next write would remove the old value from replicas that
-    /// lack the new one, and readers there would get neither.
+    /// If the document has a change that the client has not seen, the result covers no more than `seen` (V6).
+    /// Otherwise:
+    ///
+    /// 1. Bob replaces the price 3 with 4, and n3 misses that. Ann, who has seen neither, writes another field.
+    /// 2. If her context covered the 3, her next PUT would remove it from n3.
+    /// 3. Readers at n3 would get neither price.
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
         let life = Life::of(entries.iter());
@@ -200,6 +223,8 @@ impl Object {
     /// The context for the response to a retry. `earlier` is the receipt of the attempt that was carried out, and
     /// `seen` is the context of the request.
     pub(crate) fn context_of_retry(&self, seen: Option<&CausalContext>, earlier: &Receipt) -> CausalContext {
+        // A document has one sibling. Its dot is that of the head if there is only one head, and a receipt has the dot
+        // of its write's head. So they match only if no other write has followed or is concurrent.
         let is_latest_write = self.siblings.iter().any(|version| {
             self.receipts().iter().any(|receipt| receipt.id == earlier.id && receipt.dot == version.dot)
         });

@@ -1,7 +1,9 @@
 //! Plans the restore of one bucket, from its saved properties and from its state in the cluster.
 //!
 //! It chooses the bucket's properties, the policy that decides which keys are written, and the W of the writes. If the
-//! bucket cannot safely take the saved keys, it records a *conflict*, and the restore leaves the bucket out.
+//! bucket cannot safely take the saved keys, the reason goes into `BucketPlan::conflict`, and the restore leaves the
+//! bucket out. That field is unrelated to the bucket property `conflict`, which says how concurrent writes are
+//! resolved.
 //!
 //! *Saved* means in the backup. The type `Bucket` holds a bucket's properties, and the plan has three sets of them. For
 //! example, if a bucket with a rate limit is restored into a new cluster:
@@ -120,13 +122,16 @@ impl<'a> BucketPlanner<'a> {
         // become linearizable.
         bucket.properties = Properties::choose(saved_properties, current.properties, &self.defaults);
 
-        // A bucket must be empty to become linearizable, or to start holding documents.
+        // True if the restore would make the bucket linearizable, or make it hold documents. That works only while it
+        // is empty, which `find_conflict` checks.
         let needs_mode_change = !bucket.properties.before.stores_like(&bucket.properties.after);
         self.adjust_properties(bucket, needs_mode_change);
         bucket.conflict = find_conflict(bucket, needs_mode_change);
 
         // A bucket is `lost` if `rondo recover` has closed it to clients, because it has lost keys.
         bucket.is_lost = self.cluster_buckets.buckets.iter().any(|listed| listed.name == bucket.name && listed.lost);
+        // The policy is the requested one, if any. Otherwise a lost bucket, or a restore from `--disks`, compares each
+        // key with the cluster's first, and any other restore overwrites.
         bucket.policy = Policy::for_bucket(self.args, bucket.is_lost, &bucket.properties.after);
         bucket.write_mode = self.write_mode(&bucket.properties.after, &bucket.policy);
         self.warn_if_w_is_lowered(bucket);
@@ -141,7 +146,8 @@ impl<'a> BucketPlanner<'a> {
     /// are lifted.
     fn adjust_properties(&self, bucket: &mut BucketPlan, needs_mode_change: bool) {
         // `--missing` and `--undo-from` are meant for buckets that clients go on using. So assume clients if the bucket
-        // holds keys, or is the original one and still of the right kind.
+        // holds keys. Assume them in an empty bucket too, if it is the very one that was backed up (`is_original`) and
+        // its mode still fits.
         let is_in_use = bucket.holds_keys || (bucket.is_original && !needs_mode_change);
         let has_clients = Policy::requested(self.args).is_some() && is_in_use;
 
@@ -150,7 +156,7 @@ impl<'a> BucketPlanner<'a> {
             bucket.properties.keep_unchanged();
         } else if has_clients {
             // Such a restore keeps what was written after the backup, so it keeps later changes of the properties too.
-            // Unlike `keep_unchanged`, this puts back any limits that an interrupted restore has left lifted.
+            // The exception is limits that an earlier, interrupted restore has lifted. Those are put back.
             bucket.properties.keep_with_limits_restored();
         }
 
@@ -162,6 +168,9 @@ impl<'a> BucketPlanner<'a> {
     }
 
     /// Checks that `--missing` or `--undo-from` can be applied to a bucket.
+    ///
+    /// A linearizable bucket that the operator has not asked for explicitly is left out, by setting `bucket.conflict`.
+    /// An error fails the whole restore, because the nodes or the token do not support these policies.
     async fn check_requested_policy(&self, bucket: &mut BucketPlan) -> Result<(), Failure> {
         let allows_registers = self.args.bucket.is_some() || self.args.key.is_some() || self.args.overwrite_registers;
         if bucket.properties.after.is_linearizable() && !allows_registers {
@@ -178,9 +187,12 @@ impl<'a> BucketPlanner<'a> {
         bucket.policy.check_node_support(&probe).map_err(Failure::Failed)
     }
 
+    /// Chooses how the keys are written. In a linearizable bucket, `CreateRegisters` writes only keys that have no
+    /// value, and `OverwriteRegisters` may replace one. An eventual bucket needs a W.
     fn write_mode(&self, properties: &Bucket, policy: &Policy) -> WriteMode {
         if properties.is_linearizable() {
-            // A conditional policy reads each key first, and replaces it only if it is still unchanged.
+            // Any policy but a plain overwrite is *conditional*: it reads each key first, and replaces it only if it is
+            // still unchanged. So it cannot undo a client's concurrent write.
             let may_overwrite = self.args.overwrite_registers || policy.is_conditional();
             return if may_overwrite { WriteMode::OverwriteRegisters } else { WriteMode::CreateRegisters };
         }

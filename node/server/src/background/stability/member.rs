@@ -34,8 +34,9 @@ impl AntiEntropy {
         from: NodeId,
         partitions: Vec<PartitionId>,
     ) -> MemberReport {
-        // A write gets its counter before it is stored. So read the counters first, and then wait for the writes in
-        // flight. In that order, every write up to the reported counter has finished.
+        // A write gets its counter before it is stored. If this node reported 500 while write 500 was still in flight,
+        // the replicas could fetch its rows without that write, and yet count it as seen. So read the counters first,
+        // and then wait for the writes in flight.
         let counters = self.store().stability().counters_used();
         let earlier_writes = self.store().earlier_writes();
         while !self.store().are_done(earlier_writes) {
@@ -65,24 +66,28 @@ impl AntiEntropy {
         // Only one round with `peer` runs for `from` at a time, so a retry waits for the earlier attempt.
         let permit = self.job_limits.complete_rounds.take((from, peer)).await;
 
-        // The round is a task of its own, so it goes on if the leader stops waiting. The next one then has less to do.
+        // The round is a task of its own, so it goes on if the leader stops waiting. The leader's next request then
+        // finds less to fetch.
         let round = self.control.spawn(rondo_host::task(async move {
             let _permit = permit;
             anti_entropy.run_complete_round(peer, partitions).await
         }));
 
         let Ok(Some(outcome)) = round.await else { return false };
+        // `sync_status` is what `peer` reports of itself. Unless it is `Complete`, the peer may have lost writes, and
+        // the round proves nothing.
         outcome.succeeded && outcome.sync_status == PartitionSyncStatus::Complete
     }
 
-    /// Merges these stable contexts into the store's. Returns whether they are on disk.
+    /// Adds to each partition's stable context, the writes that every replica has seen. Returns whether the result is
+    /// on disk.
     ///
-    /// `replication_hash` is the leader's value of [`replication_hash`](Self::replication_hash), a hash of the N of all buckets. The
-    /// contexts are valid only for that value, because a bucket with a different N has different replicas.
+    /// `replication` is the leader's value of [`replication_hash`](Self::replication_hash), a hash of the N of all
+    /// buckets. The contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
-        // The N of a bucket could change just after the check below. The store resets a stable context when it loses or
-        // gives up rows, and `moment` counts those resets. It is read before the check, so that `join` fails if a reset
-        // comes after it.
+        // A stable context says that this node has seen certain writes. That stops being true if the node loses rows of
+        // the partition, or gives the partition up, and the store then resets the context. `moment` marks the present,
+        // so that `join` fails if such a reset happens between here and the write.
         let before_check = self.store().stability().moment();
         if self.replication_hash() != replication {
             return false;

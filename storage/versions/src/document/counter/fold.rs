@@ -1,9 +1,10 @@
 //! Merges the old per-instance sums of a counter into one, so that the counter does not grow for ever.
 //!
 //! A counter is a number in a document. Each storage instance adds its increments to a sum of its own, a *tally*. The
-//! increments in one tally are a *run*. A node that crashes takes a new instance, so every crash can leave a tally
-//! behind that never changes again. Once there are too many, the next increment *folds* them: it keeps the oldest, and
-//! replaces the others with one entry, the *carry*. With four tallies, for brevity:
+//! increments in one tally are a *run*, whose id (`RunId`) stays the same while the tally grows. A node that crashes
+//! takes a new instance, so every crash can leave a tally behind that never changes again. Once there are too many, the
+//! next increment *folds* them: it keeps the oldest, and replaces the others with one entry, the *carry*. With four
+//! tallies, for brevity:
 //!
 //! ```text
 //! before:  A = 5,  B = 2,  C = 3,  D = 1 (still in use)     counter = 11
@@ -14,9 +15,11 @@
 //! stops counting too.
 //!
 //! Only tallies that all replicas hold in their final state are folded. A replica knows that from its *stable* context:
-//! the writes that it knows every replica to have seen. If two replicas fold at the same time, one of their contexts
-//! includes the other. So the carry with the most runs includes everything that the other has, and only that one
-//! counts.
+//! the writes that it knows every replica to have seen.
+//!
+//! Two replicas may fold at the same time, say n1 folds B and n2 folds B and C. Adding both carries would count B
+//! twice. But of two stable contexts one always includes the other, so the carry with the most runs includes everything
+//! that the other has. Only that one counts.
 //!
 //! A `Counter` is the decoded entries of one counter, and a `Draft` is the document while a write changes it. A *dot
 //! counter* is something else: the number in a write's dot, which tells when the write was made.
@@ -42,7 +45,7 @@ pub(super) struct Carry<'a> {
     pub(super) run: RunId,
     /// How many runs were folded into it.
     runs: u64,
-    /// The highest dot counter in those runs.
+    /// The dot counter of the latest increment in those runs. All folded increments lie between `run.origin` and this.
     upto: u64,
     /// The sum that the carry adds to the oldest tally.
     pub(super) total: i64,
@@ -61,8 +64,12 @@ impl<'a> Counter<'a> {
         self.carries.iter().filter(|carry| carry.run == run).max_by_key(|carry| (carry.runs, carry.entry.rank()))
     }
 
-    /// Whether the increment with this dot counter may be part of a carry that still counts. A carry records only a
-    /// range of dot counters, so the result can be true for an increment that was never folded.
+    /// Whether the increment with this dot counter may be part of a carry that still counts, because its oldest tally
+    /// is still there (`has_run`).
+    ///
+    /// The caller has not found the increment in any tally, and needs to know whether a reset has removed it or it was
+    /// only folded. A carry records only a range of dot counters, so the result can be true for an increment that was
+    /// never folded.
     pub(super) fn may_carry(&self, counter: u64) -> bool {
         self.carries.iter().any(|carry| (carry.run.origin..=carry.upto).contains(&counter) && self.has_run(carry.run))
     }
@@ -93,8 +100,8 @@ impl<'a> Draft<'a> {
             return true;
         }
 
-        // An instance that still writes adds only to its latest run. So the tally is also final if all replicas have
-        // seen the first increment of a later run of the same instance (`follows`).
+        // An instance that still writes can have several runs in a counter, but adds only to its latest. So the tally
+        // is also final if all replicas have seen the first increment of a later run of the same instance (`follows`).
         let mut later_runs = counter.tallies.iter().map(|other| other.run).filter(|run| run.follows(tally.run));
         later_runs.any(|run| self.author.stable.contains(Dot { actor: run.actor, counter: run.origin }))
     }
@@ -104,9 +111,10 @@ impl<'a> Draft<'a> {
         let ended = self.due_for_fold(counter);
         let Some((oldest, others)) = ended.split_first() else { return };
 
-        // The carry sums what each tally contributes (`contribution_of`): its total, minus duplicate increments, and minus the
-        // part that resets have removed. The `taken` entries record those resets. All replicas must have seen them, or
-        // they would compute different carries.
+        // A tally does not always count in full. If a client resets the counter when it has seen 3 of a tally's 5, an
+        // entry in `taken` records the 3, and the tally contributes 2 (`contribution_of`, which also subtracts
+        // duplicate increments). The carry sums these contributions. So all replicas must have seen the `taken`
+        // entries, or they would compute different carries.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
         if !is_agreed {
             return;
@@ -114,6 +122,7 @@ impl<'a> Draft<'a> {
 
         let already_carried = counter.carry_of(oldest.run).map_or(0, |carry| i128::from(carry.total));
         let left_of_others: i128 = others.iter().map(|tally| counter.contribution_of(tally)).sum();
+        // A sum that does not fit into one entry stays unfolded.
         let Ok(total) = i64::try_from(already_carried + left_of_others) else { return };
         reached("folded tallies");
 
@@ -130,6 +139,7 @@ impl<'a> Draft<'a> {
             self.discard(&carry.entry);
         }
 
+        // `Carry::of` decodes these five numbers. `zigzag` encodes a signed number as an unsigned one.
         let RunId { actor, origin } = oldest.run;
         self.add_numbers(oldest.entry.path, Kind::Carry, [actor.0, origin, runs, upto, zigzag(total)]);
     }

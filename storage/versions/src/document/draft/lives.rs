@@ -15,13 +15,24 @@
 //! - Its *span* says when the life began and when it expires.
 //! - Its *lineage* has the dots of all writes of the life. The head *claims* those writes.
 //!
-//! A write that sets the TTL also adds a *TTL mark*. Later heads repeat that TTL, but it stays in force only while the
-//! mark exists. So a write can end a TTL even for concurrent writes that it does not know of.
+//! In the example, Bob's head begins at 10:01 and claims only his write. The old head, which expires at 10:00, claims
+//! the old fields. As long as B keeps both, it can show either life.
 //!
-//! These are methods of `Draft`, a document while a write changes it. `held` has its entries from before the write, and
-//! `author` is the storage instance that writes. `life` is the present life: `life.has` is true for its entries, and
-//! `life.ended` lists the earlier lives, oldest first. `footing.is_exact` is true from cluster version 8 on, which
-//! introduces lineages and TTL marks.
+//! A write that leaves the TTL alone, such as a patch, repeats it in its head. That must not keep alive a TTL that a
+//! concurrent write has ended. So a write that sets a TTL also adds a small entry, the *TTL mark*. A repeated TTL
+//! counts only while its mark exists, and removing the mark ends it in all heads.
+//!
+//! These are methods of `Draft`, a document while a write changes it. Every write calls `remove_obsolete_entries` and
+//! `add_head`. They use these fields:
+//!
+//! | field | meaning |
+//! |---|---|
+//! | `held` | The entries from before the write. |
+//! | `author` | The storage instance that writes, with the write's time, TTL and two dots (`dot`, then `head`). |
+//! | `life` | The present life. `life.has` is true for its entries. `life.ended` has the earlier lives, oldest first. |
+//! | `is_alive` | Whether the present life has a field. If not, this write creates the document. |
+//! | `footing.is_exact` | True from cluster version 8 on, which introduces lineages and TTL marks. |
+//! | `footing.has_quorum` | Whether this replica has all that a quorum held, and so any acknowledged renewal. |
 
 use rondo_simulation::mutant;
 
@@ -61,21 +72,23 @@ impl<'a> Draft<'a> {
             return kept_heads().any(|head| head.dot == entry.dot);
         }
 
-        // A head whose TTL mark is gone would lose its TTL.
+        // A TTL mark stays while the present life or a kept head refers to it, by the counter of its dot. Without the
+        // mark, they would lose their TTL.
         if entry.kind == Kind::TtlMark {
             let counter = entry.dot.counter;
             return counter == life.span.ttl_mark || kept_heads().any(|head| head.span.ttl_mark == counter);
         }
 
         if life.has(entry) {
-            // A delete can leave the metadata of a concurrent write behind, without any field. The next document must
-            // not inherit it (D4). `is_alive` says whether the present life has any field.
+            // An entry of the present life stays, with one exception. A delete can leave a concurrent write's user
+            // metadata, or its note of a removed field, behind without any field. The document that this write creates
+            // must not inherit those (D4).
             let describes_document = matches!(entry.kind, Kind::Meta | Kind::FieldRemoved);
             return self.is_alive || !describes_document;
         }
 
-        // Only fields and metadata (`is_replaceable`), and the `FieldRemoved` mark, expire with their life. All other
-        // bookkeeping is removed by rules of its own.
+        // The rest is for the rare entries outside the present life. Only fields, metadata (both `is_replaceable`) and
+        // the notes of removed fields expire with their life. All other bookkeeping is removed by rules of its own.
         if !entry.is_replaceable() && entry.kind != Kind::FieldRemoved {
             return true;
         }
@@ -89,12 +102,16 @@ impl<'a> Draft<'a> {
         self.may_get_a_head(entry)
     }
 
-    /// For an entry that no head here claims, whether such a head may still arrive. If the entry went now, its removal
-    /// would spread, and the life of that head would lack a field that no client has removed.
+    /// For an entry that no head here claims, whether such a head may still arrive.
+    ///
+    /// If the entry went now, its removal would spread to the other replicas. Should one of them have a head that
+    /// claims it, that life would lack a field that no client has removed.
     fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
-        // A head without a lineage (`life.since` is then set) claims writes only by their counters, so the entry is
-        // simply too old. If all heads list their writes, the entry's own head may be missing, unless every replica has
-        // seen the write.
+        // Before cluster version 8, heads have no lineage, and `life.since` is set. Such a head claims all writes from
+        // the counter `since` on, so an unclaimed entry is simply older than the document, and can go.
+        //
+        // If all heads list their writes, the head that lists this one may not have arrived. That is ruled out once
+        // every replica has seen the write (`is_stable`).
         let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
@@ -111,7 +128,9 @@ impl<'a> Draft<'a> {
         // All replicas have seen every TTL that was set before `agreed_us`. A renewal is set before the expiry, so none
         // can still turn up for a life that had expired by then.
         let uncertain = self.life.ended.iter().filter(|ended| ended.expired_us > self.footing.agreed_us);
-        // The limits differ, and so does the end of the list that is kept. The two constants say why.
+        // A key with a short TTL can have many such lives, so their number is limited. A node that has read a quorum
+        // keeps the latest few, in case an absent replica has renewed them. A node without a quorum keeps more, and the
+        // oldest ones, because only those can be known to other replicas.
         if self.footing.has_quorum {
             uncertain.rev().take(ENDED_MAX).collect()
         } else {
@@ -119,12 +138,14 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether the entry is an expired value that stays, although the write gives its field a new value.
+    /// Whether the entry is an expired value that stays, although the write gives its field a new value. That happens
+    /// only on a node that could not read a quorum, and so may have missed a renewal:
     ///
     /// 1. An absent replica renews `{"count":1,"price":3}`. Here the document expires.
     /// 2. Ann patches `price`, which creates a new document, and then deletes that document.
     /// 3. If her patch had removed the old `price`, readers would get `{"count":1}` once the renewal arrives (D5).
     pub(super) fn keeps_expired_value(&self, entry: &Entry<'_>) -> bool {
+        // Only a patch, or a PUT with a context, writes single fields.
         let fields = match &self.edit.action {
             Action::Patch(fields) => fields,
             Action::Replace(fields) if self.author.seen.is_some() => fields,
@@ -136,6 +157,7 @@ impl<'a> Draft<'a> {
             return false;
         }
 
+        // Both the entry and the write have a plain value at this path, rather than an object.
         entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
@@ -149,11 +171,12 @@ impl<'a> Draft<'a> {
         let is_kept_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
         let would_be_removed = |entry: &Entry<'_>| is_kept_expired(entry) && self.has_seen(entry);
 
-        // Find the objects around the entries of such unseen PUTs. Then keep those that the edit removes as a whole,
-        // and from which it would really take a field.
+        // `unseen` has the entries of the expired PUTs that this write's client has not seen, such as Ann's `count`.
+        // Find the objects around them.
         let unseen = merge::entries_of_partial_puts(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
         let mut objects = path::enclosing(unseen.into_iter().filter(is_kept_expired).map(|entry| entry.path));
 
+        // Keep those that the edit removes as a whole, and from which it would really take a field, such as `price`.
         objects.retain(|object| {
             self.edit.action.removes_object(object) && entries::has_field(self.held, object, would_be_removed)
         });
@@ -170,13 +193,14 @@ impl<'a> Draft<'a> {
         let is_deletion = !keeps_field && !self.added.iter().any(|entry| entry.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
 
-        // The TTL becomes shorter if the old one would still run at the new expiry time. `update_endings` then notes
-        // the present totals of the counters, which count as removed at the expiry. Otherwise a replica that still goes
-        // by the old TTL could add to a counter, and carry its whole total over into the next life.
+        // The TTL becomes shorter if the old one would still run at the new expiry time. That is a risk for counters: a
+        // replica that still goes by the old TTL could add 1 to a total of 10 after the expiry, and the next life would
+        // show 11. So `update_endings` then notes the present totals, which are subtracted after the expiry.
         let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && shortens_ttl);
 
-        // A write that only repeats the present TTL has inherited its `ttl_mark`. Any other write replaces the mark.
+        // `ttl_mark` is the dot counter of the TTL mark. A write that only repeats the present TTL has inherited it.
+        // Otherwise it is 0, and the write replaces the mark with its own.
         let sets_ttl = span.ttl_mark == 0;
         if sets_ttl && is_exact {
             self.discard_ttl_mark();
@@ -222,8 +246,8 @@ impl<'a> Draft<'a> {
 
     /// The lineage of this write, given the earlier `writes` of its life.
     ///
-    /// Besides the writes, it has `previous`, the counter of this instance's previous write in the life, or 0. From
-    /// that, a later write can tell whether a client has seen all that the instance did before.
+    /// Besides the writes, it has `previous`: the counter of the head that this instance wrote before in this life, or
+    /// 0. From that, a later write can tell whether a client has seen all that the instance did before.
     fn lineage_after(&self, mut writes: CausalContext) -> Lineage {
         let author = self.author;
         let mut previous = writes.highest(author.dot.actor);
@@ -235,8 +259,9 @@ impl<'a> Draft<'a> {
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
 
-        // If another replica has carried out the previous request too, a client may have seen only that duplicate. So
-        // `previous` names the last write that has no duplicate.
+        // Rare: the previous request was retried, and another replica has carried it out too. A client may have seen
+        // only that duplicate, so the counter here would not tell whether it knows the request. `previous` then goes
+        // one write further back.
         let previous_dot = Dot { counter: previous, ..author.dot };
         let duplicated =
             self.life.heads.iter().find(|head| head.dot == previous_dot && head.has_duplicate(&self.receipts));
@@ -246,19 +271,25 @@ impl<'a> Draft<'a> {
             previous = lineage.previous;
         }
 
-        // `own_expires_us` applies if the TTL that this head repeats turns out to have been ended by a concurrent
-        // write.
+        // `own_expires_us` is the expiry that this write would set if it created the document. It applies if a
+        // concurrent write turns out to have ended the TTL that this head repeats. `agreed_us` is the time before which
+        // all replicas have seen every TTL.
         Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
     }
 
-    /// The span for the head of a write that leaves a field.
+    /// The span for the head of a write that leaves a field. A span has:
+    ///
+    /// - `born_us` and `since`: the time and the dot counter of the document's creation.
+    /// - `expires_us`: when it expires, or 0 for never.
+    /// - `set_at`: when that TTL was set. Of concurrent heads, the one with the latest `set_at` decides the expiry.
+    /// - `ttl_mark`: the dot counter of the TTL mark. It is 0 for a new TTL, until `add_head` adds a mark.
     fn span(&self) -> LifeSpan {
         let author = self.author;
-        // A span has the time (`born_us`) and the dot counter (`since`) of the document's creation, the time when its
-        // TTL was set (`set_at`), and the dot counter of the TTL mark. The last is 0 until `add_head` adds a mark.
+        // A write to an existing document starts from its span. Any other write begins a new life, no earlier than the
+        // last expiry (`earliest_us`).
         //
-        // A new life cannot begin before the last expiry (`earliest_us`). It starts with the old `set_at`: a patch may
-        // only seem to create the document, and its TTL must then lose against the existing one.
+        // The new life starts with the old `set_at`, not with the present time. A patch may only seem to create the
+        // document, because this replica has missed it. The TTL of the existing document must then win.
         let mut span = if self.is_alive {
             self.life.span
         } else {
@@ -274,6 +305,7 @@ impl<'a> Draft<'a> {
         // The life must not begin after this write, even if the clock of the node that created the document was far
         // ahead.
         span.since = span.since.min(author.dot.counter);
+        // A patch or an increment without a TTL of its own.
         if self.edit.keeps_ttl {
             return span;
         }
@@ -284,8 +316,11 @@ impl<'a> Draft<'a> {
         LifeSpan { set_at, expires_us: author.expires_us, ttl_mark: 0, ..span }
     }
 
-    /// The span for the head of a write that leaves no field. It passes the time of the delete on to the next life, so
-    /// that no TTL from before the delete counts there.
+    /// The span for the head of a write that leaves no field, such as a delete.
+    ///
+    /// It has no expiry, and only passes two times on to the next life. `set_at` is the time of the delete, so that no
+    /// TTL from before it counts there. If there was no document to delete, it stays as it was. `born_us` is the last
+    /// expiry before the delete.
     fn span_of_deletion(&self) -> LifeSpan {
         let last_set_at = self.last_set_at();
         let set_at = if self.is_alive { self.author.now_us.max(last_set_at.saturating_add(1)) } else { last_set_at };

@@ -10,9 +10,12 @@
 //! The coordinator delivers hits a *page* at a time, ordered by their *position* in the index. `page.next` is the
 //! position after which the next page begins, and `scope.selection.search` is the query, or `None` in a plain listing.
 //!
-//! For example, a client wants the top 10 scores in a linearizable bucket. One replica reports Ann with 90, another
-//! with 20, and her place in the page rests on the 90. `with_unsettled_hits_confirmed` reads her register, finds 20, and moves her beyond
-//! the end of the page. That leaves 9 hits, so `topped_up` fetches one more.
+//! For example, a client wants the top 10 scores in a linearizable bucket:
+//!
+//! 1. One replica reports Ann with 90, and another with 20. The coordinator cannot tell which holds. It puts her into
+//!    the page with the 90, and marks the hit as *unsettled*.
+//! 2. `with_unsettled_hits_confirmed` reads her register, and finds 20. That is beyond the end of the page.
+//! 3. The page has 9 hits left, so `topped_up` fetches one more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +65,8 @@ impl ListingRequest {
         }
     }
 
-    /// Counts the keys that the queried index has skipped, with a listing of their own. `None` if there are none.
+    /// Counts the keys that the queried index has skipped because they exceed its limits. `None` if there are none.
+    /// This takes a second listing, which is made only if the replicas have flagged the page (`has_skipped`).
     pub(super) async fn count_skipped(&self, state: &HttpState, page: &ListAnswer) -> Result<Option<usize>, Problem> {
         let Some(search) = &self.scope.selection.search else { return Ok(None) };
 
@@ -71,6 +75,7 @@ impl ListingRequest {
             return Ok(None);
         }
 
+        // The same index, but its skipped keys instead of its hits.
         let selection = self.scope.selection.skipped_by(search);
         let deadline = state.service().now() + self.options.timeout;
         let template = self.list_request(state, None, SKIPPED_MAX, deadline);
@@ -79,8 +84,9 @@ impl ListingRequest {
         let skipped = listed.map_err(|failure| problem_of(&failure, self.options.timeout))?;
 
         match skipped.items.len() {
-            // The first page has reported skipped keys, and this listing has stopped before it reached one. The count
-            // is a lower bound, so report one.
+            // Rare: this listing has returned an empty page with a cursor, so it has stopped before it reached a
+            // skipped key. The replicas have reported that there are some, and the count is a lower bound, so report
+            // one.
             0 if skipped.next.is_some() => Ok(Some(1)),
             0 => Ok(None),
             count => Ok(Some(count)),
@@ -109,7 +115,8 @@ impl ListingRequest {
             // place of its value. `aside` does that on another thread if the value is large.
             let row = aside(register.values_bytes(), move || search.reduce(register, order)).await;
 
-            // This request is never sent. It only evaluates the row, so its limit and deadline do not matter.
+            // This request is never sent. Its method `hit` only checks the row against the query and the client's
+            // cursor, so its limit and deadline do not matter.
             let request = self.list_request(state, self.scope.after.clone(), 1, Now::ZERO);
             if let Some(hit) = request.hit(&item.key, row) {
                 page.place(hit, order);
@@ -118,8 +125,8 @@ impl ListingRequest {
         Ok(page)
     }
 
-    /// Tops up a single page that has lost hits when they were [confirmed](Self::with_unsettled_hits_confirmed), so that a top ten has ten
-    /// keys.
+    /// Fills a response of one page up to its limit, after [confirming](Self::with_unsettled_hits_confirmed) has
+    /// removed hits from it. Only a query in a linearizable bucket can lose hits that way.
     pub(super) async fn topped_up(&self, state: &HttpState, mut page: ListAnswer) -> ListAnswer {
         let selection = &self.scope.selection;
         if selection.search.is_none() || !state.service().bucket(&self.bucket).is_linearizable() {
@@ -144,7 +151,10 @@ impl ListingRequest {
         page
     }
 
-    /// Adds the hits of a page to the query's progress, before the next page is read. Does nothing in a plain listing.
+    /// Records the hits of a page before the next page is read. Does nothing in a plain listing.
+    ///
+    /// `self.progress` has the keys that the response has shown, and the hits that wait for a later page. The
+    /// coordinator gets it with each later page, so that a key whose value changes meanwhile appears only once.
     pub(super) fn note_progress(&self, state: &HttpState, page: &ListAnswer) {
         if self.scope.selection.search.is_none() {
             return;
