@@ -1,13 +1,15 @@
 //! Repairs the rows under the Merkle leaves that differ between two nodes, as the last part of an anti-entropy round.
 //!
-//! The round passes its events on to a [`Reconciliation`], which works through the leaves one page at a time:
+//! The round passes its events to a [`Reconciliation`], which takes these steps for each *page* of rows:
 //! 1. **List.** Both nodes list their row keys with a digest of each object, and this node compares the listings.
-//! 2. **Drop** deleted versions. Say only this node has a row with write x, although the other node's stable context
-//!    says that it has seen x. Then x was deleted and reaped there, so it is removed here too. Only a *complete* round,
-//!    which must fetch all that the other node had, knows that context. Other rounds skip this step.
+//! 2. **Drop** deleted versions, but only in a *complete* round, such as a refill. Say only this node has a row with
+//!    write x, although the other node's *stable context* (the writes that every replica has seen) covers x. Then x was
+//!    deleted and reaped there, so it is removed here too.
 //! 3. **Fetch** and merge the rows that are missing or different here (`reconcile/fetch.rs`). The request includes a
 //!    summary of the local object, so the other node sends a value only if this node lacks it (A5).
 //! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
+//!
+//! If the rows and digests are `a=1 b=2 c=3` here and `a=1 b=7 d=4` there, `b` and `d` are fetched, and `c` is sent.
 //!
 //! A *push* (`Direction::Outward`) only delivers this node's rows. Instead of step 3, it **offers** summaries of the
 //! rows that differ, and sends those that the other node asks for.
@@ -83,7 +85,7 @@ impl ListedRange {
 enum RepairStage {
     /// The other node's listing, to compare with `ours`.
     Listing { ours: Listing },
-    /// The end of a pause, during which another round may move the same rows.
+    /// Rare: the end of a pause, during which another round may move the same rows.
     Yielding,
     /// The other node's listing of the same range, after such a pause.
     ListingAgain { ours: Listing },
@@ -313,7 +315,7 @@ impl Reconciliation {
 
     /// Compares both listings, up to the last row that both cover.
     fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &ReplicaPair<'_>) -> RepairAction {
-        // `None` means that both listings cover their spans completely.
+        // If our listing ends at row `m` and theirs at `k`, the page ends at `k`. `None`: both cover their spans fully.
         let last_covered = match (ours.upto, theirs.upto) {
             (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
             (ours, theirs) => ours.or(theirs),
@@ -357,6 +359,7 @@ impl Reconciliation {
         let mut ours: BTreeMap<Bytes, u64> = ours.into_iter().filter(|(row, _)| is_covered(row)).collect();
 
         for (row, digest) in theirs {
+            // `shares_row` is false if the row's bucket has so low an N that one of the two nodes is not a replica.
             if !is_covered(&row) || !pair.shares_row(&row) {
                 continue;
             }
@@ -378,7 +381,7 @@ impl Reconciliation {
         self.to_send = ours.into_keys().collect();
     }
 
-    /// Among the rows that only this node has, finds those with versions that the other node has seen replaced.
+    /// Queues a drop for the rows in `to_send` with versions that the other node has seen replaced. Any rest is sent.
     fn queue_replaced_rows(&mut self, pair: &ReplicaPair<'_>) -> Result<(), StoreError> {
         for row in &self.to_send {
             // The other node has no such row, which counts as an empty object.
@@ -453,7 +456,7 @@ impl Reconciliation {
         self.advance(pair)
     }
 
-    /// Sends the other node one page of the rows that it lacks.
+    /// Sends the other node as many of the rows that it lacks as fit into one message.
     fn send(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         let mut rows = Vec::new();
         let mut bytes = 0;

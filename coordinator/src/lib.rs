@@ -40,19 +40,11 @@
 //! Comments throughout the crate cite these by label. A write asserts the invariants that follow from its own state. No
 //! assertion depends on what a peer or a client sends.
 //!
-//! A write's *second round* follows if the replicas report versions that the coordinator lacked: it sends the write
-//! again, so that it replaces those too. A `write_id` identifies a client's request, and is the same in all its
-//! attempts.
-//!
-//! C20 to C22 say when a request *bypasses* a replica, and goes to its *successor*, the next one in the key's
-//! preference list. A replica is *prompt* if it keeps up with the others, *slow* if it does not but may still vote in
-//! time, and *stalled* if it does not respond while others do. The *failover delay* is how long a request waits for a
-//! stalled node.
-//!
-//! - **C1** A client write has exactly one dot, unless its second round (`src/put/second_round.rs`) replaces that dot
-//!   with a later one. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be
-//!   reached. A forwarded write goes to a second replica only if the first cannot have begun it, or if both attempts
-//!   would result in a single sibling because they have the same `write_id`.
+//! - **C1** A client write has exactly one dot. The exception is its *second round* (`src/put/second_round.rs`): if the
+//!   replicas report versions that the coordinator lacked, it sends the write again to replace those too, perhaps with
+//!   a later dot. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be reached.
+//!   A forwarded write goes to a second replica only if the first cannot have begun it, or if both attempts would
+//!   result in a single sibling because they carry the same id of the request (`write_id`).
 //! - **C2** A write succeeds only with W durable acknowledgements from distinct replicas. In a sloppy quorum they come
 //!   from distinct nodes, each a replica or the fallback for a different replica. The answer says whether a fallback
 //!   was counted.
@@ -86,18 +78,26 @@
 //!   request follows at most four changes of one partition.
 //! - **C16** Blind PUTs whose W is a majority do not conflict while all replicas respond. A successful one is never
 //!   hidden by a version that was acknowledged before it began.
-//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first, to find the receipt of
-//!   an earlier attempt. A node that has sent a write to several replicas reports success only after an attempt that
-//!   was marked as a retry. The mark makes the row keep the receipt until every replica has seen it (V12).
+//! - **C17** A replica recognises a retry by the *receipt* that an earlier attempt has left in the key's row. With W
+//!   above 1, a write that may have been attempted before therefore reads a quorum first. A node that has sent a write
+//!   to several replicas reports success only after an attempt that was marked as a retry. The mark makes the row keep
+//!   the receipt until every replica has seen it (V12).
 //! - **C18** With the default settings, a sloppy request bypasses several unresponsive nodes within a second, even if
 //!   they are believed to be up. The limit on hedging (C9) does not hold it back.
 //! - **C19** `local-quorum` counts replicas in the [site](sites) of the node that the client asked, whichever replica
 //!   coordinates. For the clients of one site, it counts as the majority in C12, C16 and C17. Only a conditional write
 //!   waits for another site.
+//!
+//! C20 to C22 say when a request *bypasses* a replica, and goes to its *successor*, the next one in the key's
+//! preference list. A replica is *prompt* if it keeps up with the others, *slow* if it does not but may still vote in
+//! time, and *stalled* if it does not respond while others do. The *failover delay* is how long a request waits for a
+//! stalled node.
+//!
 //! - **C20** A request abandons a [stalled](rondo_ring::Responsiveness) node after the failover delay, but never while
 //!   that node may still begin the request. A node that is only late keeps the request.
 //! - **C21** A node that [cannot write](rondo_ring::View::can_write) *steps down* if C22 allows it: other replicas
-//!   coordinate its clients' writes, evaluate conditions and lead registers. The last replica that is up never declines.
+//!   coordinate its clients' writes, evaluate conditions and lead registers. The last replica that is up never
+//!   declines.
 //! - **C22** A node is never bypassed if its successor would need its vote. For example, if A is slow and C is dead, B
 //!   needs A for a majority, so going to B gains nothing. This applies to leaders, evaluators, the coordinators of
 //!   forwarded writes, and nodes that would step down. A slow node is needed unless the prompt replicas make a quorum
@@ -169,7 +169,8 @@ use std::time::Duration;
 /// Monotonic time since an arbitrary origin of this process.
 pub type Now = Duration;
 
-/// A task for the driver, which reports the result as an [`Event`].
+/// A task for the driver, which reports the result as an [`Event`]. *Here* means in this node's store, and an
+/// *envelope* is an encoded object.
 ///
 /// The driver returns exactly one event of the matching kind for each `Send`, `CatchUp`, `RequestPermission`,
 /// `HintHere`, `MergeHere`, `ReadHere` and `MayHedge`. For `UpdateHere` it returns `Updated`, and then `Durable` if the
@@ -189,7 +190,8 @@ pub enum Action {
         key: Key,
         /// The client's write.
         change: Box<Change>,
-        /// The N that the write was planned for. If the bucket's N has changed since, the event is [`Event::OtherN`].
+        /// The N with which the bucket was created, as the write has assumed it. That changes only if an empty bucket
+        /// gets another N, and the event is then [`Event::OtherN`].
         n: FirstN,
         /// The replicas that are down, usually none. The store keeps a hint for each, in the same batch as the write.
         hint_for: SmallVec<NodeId, 1>,
@@ -237,9 +239,9 @@ pub enum Action {
     /// Run this read, by which a write learns what the other replicas hold, starting with [`Read::begin`]. The event is
     /// `CaughtUp`.
     CatchUp(StepNumber, Box<Read>),
-    /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition. The first
-    /// such action gives the write a ticket, which orders it among competing writes. The write keeps the ticket while
-    /// it [is evaluating](Write::is_evaluating).
+    /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition, which two
+    /// replicas must not do at once for one key (C31). The first such action gives the write a ticket, which orders it
+    /// among competing writes. The write keeps the ticket while it [is evaluating](Write::is_evaluating).
     RequestPermission(StepNumber, Box<evaluators::Evaluation>),
     /// Read the key from this node's store.
     ReadHere {
@@ -364,8 +366,11 @@ pub trait Replicas {
     /// Returns true if the node currently seems to answer none of this node's requests.
     fn is_silent(&self, node: NodeId) -> bool;
 
-    /// Finds out whether `awaited`, the replica that a request is waiting for, still responds, and measures the [pace]
-    /// of this node and of the replicas in `others`. Only nodes that have not been measured recently get a probe.
+    /// Finds out whether `awaited`, the replica that a request is waiting for, still responds. Also measures the [pace]
+    /// of this node and of the replicas in `others`: the time that each currently takes to respond or to sync its disk.
+    ///
+    /// This sends a small request, a *probe*, to each node that has not been measured recently, and does not wait. The
+    /// results show in later calls of `pace_of`.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
 
     /// Returns the [pace] of the peer, or this node's own pace if this node is slower.

@@ -29,8 +29,8 @@
 //! passes all their replies to `on_replies`.
 //!
 //! One pass through the steps is an *attempt*. A request has several if the coordinator restarts after an abort, or if
-//! the client retries, perhaps at another node. A commit leaves a *receipt* on each written key, from which a retry can
-//! *recall* the results. Keys forget old receipts.
+//! the client retries, perhaps at another node. A commit leaves a *receipt* on each written key, a record of the
+//! request's id from which a retry can *recall* the results. Keys forget old receipts.
 //!
 //! A *reader* is a transaction that only reads or checks. A *refusal* is the failure of a line's condition or
 //! operation.
@@ -40,7 +40,8 @@
 //! - **N1** A write or a prepare that meets an intent is refused as `Locked`, resolves the intent, and tries again. If
 //!   a prepare is retried within the same attempt, it gets its own intent back.
 //! - **N2** The primary is acknowledged before other intents are sent. An intent's id includes the counter of the
-//!   version that laid it. So a primary that is gone never returns.
+//!   version that laid it, so no later intent has the same id. A missing primary is therefore gone for good, and not
+//!   merely late.
 //! - **N3** Commit and abort act only on an undecided primary with the id that they name.
 //! - **N4** An intent is applied if its primary is committed and lists it. It is removed if the primary is gone, or
 //!   does not list it.
@@ -49,25 +50,29 @@
 //!   returns the old value. Otherwise it resolves the intent and reads again. It waits for a coordinator only under
 //!   N12, or if the value has expired.
 //! - **N7** A transaction waits for a key only while it holds no higher key. So transactions cannot deadlock.
-//! - **N8** Commit and apply leave receipts, and a prepare does not. A receipt on any key stops a retry. An attempt
-//!   commits, or is refused, only if some written key has no receipt and cannot have forgotten one (`retries.rs`). A
-//!   new attempt begins only if the last one has certainly not committed.
-//! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise
-//!   another attempt of the same request may have caused a refusal, and locked keys may have changed.
+//! - **N8** A request commits at most once. Commit and apply leave receipts, and a prepare does not. A receipt on any
+//!   key stops a retry. An attempt commits, or is refused, only if some written key proves that no earlier one has
+//!   committed: it has no receipt, and cannot have forgotten one (`retries.rs`). The coordinator begins a new attempt
+//!   only if its last one has certainly not committed.
+//! - **N9** An answer without a commit, such as a refusal, counts only if the coordinator's own abort still finds the
+//!   primary. If that is gone, its locks have not held, and keys may have changed. Another attempt of the same request
+//!   may even have committed, and caused the refusal.
 //! - **N10** Checks and reads lock nothing at first. Their keys must appear the same in two successive reads, the
 //!   second of which comes after the intents are laid. Keys that keep changing are locked in the next attempt, and all
 //!   keys are locked in the last attempt. Readers share those locks.
 //! - **N11** A refusal names the first line whose condition fails. Earlier lines without an intent are evaluated after
 //!   the abort (`refusing.rs`).
-//! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So
-//!   reads wait for its intents. A read may ignore an intent that was laid after the read began, so it waits for one
+//! - **N12** A transaction with unlocked checks takes effect when it validates them (step 3), because c may change
+//!   before the commit. A read of a or b between steps 3 and 4 must not return the old value, so reads wait for such a
+//!   transaction's intents. A read may ignore an intent that was laid after the read began, so it waits for one
 //!   transaction at most.
 //! - **N13** A transaction with many keys would never find them all free. So a reader that needs locks, and a writer
 //!   that has met several locked keys, have *precedence*: they abort an undecided transaction of a lower *rank* that
 //!   holds one of their secondaries. A transaction that was aborted before ranks higher, and otherwise the one with
 //!   more keys. No two ranks are equal, so two transactions never abort each other.
-//! - **N14** A leader reserves a free key for a request that was overtaken or aborted. It tells other transactions that
-//!   the key is locked (`storage/src/store/register/waiters.rs`).
+//! - **N14** A request does not lose the race for a key for ever. If it was overtaken or aborted, the key's leader
+//!   reserves the key for it once that is free, and tells other transactions that the key is locked
+//!   (`storage/src/store/register/waiters.rs`).
 
 mod ending;
 mod preparing;
@@ -101,7 +106,8 @@ const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
 
 /// The state machine of one transaction.
 ///
-/// Here and in the submodules, a `usize` that stands for an entry is an index into `entries`.
+/// An *entry* is a line with its progress. Here and in the submodules, a `usize` that stands for an entry is an index
+/// into `entries`, which are in key order. The client's order is in `Entry::line`.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     /// One for each line, sorted by bucket and key.
@@ -110,8 +116,8 @@ pub struct Transaction {
     primary: usize,
     /// The id under which all lines leave their receipts. It is the same in every attempt.
     write_id: u64,
-    /// A random number, not a count, that tells the intents of this attempt from all others. It is also the attempt's
-    /// rank (N13): the highest byte holds the priority, and the rest breaks ties.
+    /// The id that this attempt's intents carry, and also its rank (N13). It is not a count. The highest byte holds the
+    /// priority, which `preparing.rs` sets, and the rest is random and breaks ties.
     attempt: u64,
     kind: TransactionKind,
     /// The driver's settings for this transaction, such as the cluster version and the limits on reads.
@@ -126,8 +132,8 @@ pub struct Transaction {
     was_aborted: bool,
     /// How often this attempt has found the key of a secondary locked. Several conflicts give it precedence (N13).
     conflicts: usize,
-    /// The entries that a reader would have locked, but leaves unlocked in this attempt. Another reader holds locks
-    /// that keep writers away for now. They are locked if the attempt fails.
+    /// The entries that a reader would have locked, but leaves unlocked in this attempt. It has found that another
+    /// reader holds locks, which keep writers away for now. If the attempt fails, the next one locks these entries.
     deferred_locks: Vec<usize>,
 }
 
@@ -140,7 +146,7 @@ struct Entry {
     /// A write, an addition or a check. A line that reads is a check without a condition.
     operation: Operation,
     /// Whether the entry needs an intent. A write always does. A check or a read is validated by reading its key again,
-    /// and gets an intent only if the key is contended (N10).
+    /// and gets an intent only in a later attempt, if its key keeps changing (N10).
     locks: bool,
     /// The intent that this attempt has laid on the key. A serial tells it from all other intents of that key.
     intent: Option<IntentSerial>,
@@ -163,7 +169,16 @@ enum TransactionKind {
     Writes,
 }
 
-/// What the calls under way are for.
+/// What the calls under way are for. A transaction that meets no other passes only these phases:
+///
+/// ```text
+/// only writes:         Preparing -> Committing -> Applying -> Releasing
+/// with checks too:     (Reading) -> Preparing -> Reading -> Committing -> Applying -> Releasing
+/// a reader:            Reading, until two passes agree
+/// ```
+///
+/// An attempt with intents that does not commit ends with `Aborting` and `Removing`. The other phases are for
+/// contention (`Probing`, `GivingWay`), refusals (`Inquiring`) and lost responses (`Doubting`, `Recalling`).
 #[derive(Clone, Debug)]
 enum TransactionPhase {
     /// Keys are read, for the client or to validate them.
@@ -264,7 +279,8 @@ impl Transaction {
         let asked = std::mem::take(&mut self.asked);
         let replies: Vec<(usize, Reply)> = asked.into_iter().zip(replies).collect();
 
-        // A handler that makes further calls sets the next phase.
+        // `Releasing` is a placeholder here. A handler that makes further calls sets the next phase. The handlers are
+        // in the submodules.
         let phase = std::mem::replace(&mut self.phase, TransactionPhase::Releasing);
         match phase {
             TransactionPhase::Reading(pass) => self.on_reads(replies, pass, moment),
@@ -294,19 +310,21 @@ impl Transaction {
             return TransactionStep::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
         }
 
-        // An unlocked key is valid if two reads agree (N10). If the first of them is needed now, it comes before any
-        // intent is laid. Otherwise the attempt begins with the primary.
+        // Unlocked keys are valid if two reads of them agree (N10). The *first pass* is the first of those, and comes
+        // before any intent is laid. It is not needed for a single unlocked check, or if an earlier attempt has read
+        // the keys.
         if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 
     /// Begins another attempt, which may lock more keys than the last one.
     fn restart(&mut self, moment: ClockReading) -> TransactionStep {
         reached("transactions begun again");
+        // The new attempt's intents must not be mistaken for those of the last.
         self.attempt = self.attempt.wrapping_add(1);
         self.conflicts = 0;
 
-        // A reader that has relied on another reader's locks has yet to try with its own. That attempt does not count
-        // towards the limit.
+        // With `deferred_locks`, the failed attempt has relied on another reader's locks instead of taking its own. It
+        // does not count towards `OPTIMISTIC_RESTARTS_MAX`, and the next one takes those locks.
         if self.deferred_locks.is_empty() {
             self.restarts += 1;
         }
@@ -347,9 +365,9 @@ impl Transaction {
 
     /// The key of the primary while the secondaries are being applied, and otherwise `None`.
     ///
-    /// The driver queues this node's transactions on the same keys. It uses this to start the next one early, on all
-    /// keys but this one. That is safe because a leader takes its requests in order, so the calls that unlock those
-    /// keys come first.
+    /// The driver runs this node's transactions on the same keys one after another. With this, it can start the next
+    /// one early, on all keys but this one. The calls that unlock the secondaries have been sent by now, and a leader
+    /// takes its requests in order, so they come first.
     pub fn key_still_locked(&self) -> Option<&Key> {
         match self.phase {
             TransactionPhase::Applying => Some(&self.entries[self.primary].key),

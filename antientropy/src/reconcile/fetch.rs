@@ -1,13 +1,17 @@
-//! Fetches the rows that a round has found to be missing or different on this node.
+//! Fetches the rows that a *round*, one comparison between two replicas, has found to be missing or different on this
+//! node.
 //!
-//! The request carries a summary of each local object, so the other node returns only objects with something new (A5).
-//! The round merges them. If a row still differs afterwards, the other node must lack some of it, so the row is queued
-//! to be sent there.
+//! 1. `fetch` asks for the rows. The request carries a *summary* of each local object, which is the object without its
+//!    values. So the other node returns only objects with something new (A5).
+//! 2. `on_values` takes the response, and has the round merge those objects here.
+//! 3. `after_merge` compares again. If a row still differs, the other node must lack some of it, so the row is queued
+//!    to be sent there.
 //!
 //! This file is part of `Reconciliation`, the state machine that works through the queues `to_fetch` and `to_send`.
 //! `advance` picks its next action, and `pair` has this node's store.
 //!
-//! A round that refills this node must also repair deletes whose tombstones are gone:
+//! A *complete* round must leave this node with everything that the other one had, as in a refill. That is the rarer
+//! kind of round. It must also repair deletes whose tombstones are gone:
 //!
 //! 1. This node is restored from an old disk, which has the version x of a key.
 //! 2. x was deleted since, and the other node has reaped the tombstone. Its object, if it has one, no longer mentions
@@ -15,9 +19,7 @@
 //! 3. But the other node's *stable context*, the writes that every replica has seen, covers x. A version that it has
 //!    seen and does not hold must have been replaced.
 //!
-//! Only such a *complete* round has the other node's stable contexts, in `stable`. Given the other node's object,
-//! `cover_replaced` adds versions like x to that object's context, so that merging it removes them here. It returns
-//! `None` if there are no such versions.
+//! Only such a round has the other node's stable contexts, in `stable`. It uses them to remove versions like x.
 
 use std::collections::BTreeSet;
 
@@ -43,15 +45,18 @@ impl Reconciliation {
         let asked: Vec<DifferingRow> = self.to_fetch.drain(..count).collect();
         let requests = asked.iter().map(|differing| self.value_request(differing, pair)).collect();
 
-        // `overlap` times the request, to detect another round that is moving the same rows.
+        // Another round may be moving the same rows. `overlap` finds that out from each request's duration and rows,
+        // and from whether their merge changes anything. It then makes this round pause.
         self.overlap.on_page_begun(pair.store.clock().now_us());
         self.stage = RepairStage::Fetching { asked };
         RepairAction::Ask(AntiEntropyRequest::Values(requests))
     }
 
+    /// The request for one row, which usually has the summary of the local object.
     fn value_request(&self, differing: &DifferingRow, pair: &ReplicaPair<'_>) -> ValueRequest {
-        // The other node's object is not known yet, so assume the worst: that it has no version left. `None` means that
-        // even then no local version would count as replaced.
+        // Given the other node's object, `cover_replaced` finds the local versions that this object lacks although the
+        // stable context covers them. The object is not known yet, so assume the worst: that it is empty. `None` means
+        // that even then there are no such versions, which is always so unless the round is a complete one.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
             // Only the other node's object can tell whether it still has the local versions. An empty summary makes it
@@ -80,6 +85,7 @@ impl Reconciliation {
             self.to_fetch.push_front(differing);
         }
 
+        // Ignore any rows that were not asked for.
         let asked_keys: BTreeSet<&Bytes> = asked.iter().map(|differing| &differing.row).collect();
         rows.retain(|(row, _)| asked_keys.contains(row));
 
@@ -87,7 +93,9 @@ impl Reconciliation {
         self.overdue.note_fetched(&rows, pair.store.clock().now_us());
         self.overlap.on_page_rows(&rows);
 
-        // In a complete round, the merge also removes the local versions that the other node has seen replaced.
+        // Only a complete round has `stable`. Its merge must also remove the local versions that the other node has
+        // seen replaced. `cover_replaced` adds their dots to the context of the other node's object, and a merge drops
+        // a version that is covered but absent.
         if !self.stable.is_empty() {
             for (row, envelope) in &mut rows {
                 let Ok(theirs) = Object::decode(envelope) else { return RepairAction::Failed };
@@ -99,9 +107,10 @@ impl Reconciliation {
             }
         }
 
-        // A row can differ merely because the other node has already dropped from its context the *retired* storage
-        // instances, which no longer write (the stable context's `gone`). Every merge drops them, so merging the local
-        // object with itself makes the two rows equal. `is_stored_here` says that there is a local object.
+        // A storage instance that no longer writes is *retired*, and each merge drops it from the object's context. So
+        // two rows with the same versions can differ: the other node has merged since, and this node has not. Nothing
+        // is fetched for such a row. Merging the local object with itself drops the instance here too, and makes the
+        // rows equal. `is_stored_here` says that there is a local object.
         for differing in &asked {
             if differing.is_stored_here
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)
@@ -121,11 +130,13 @@ impl Reconciliation {
     /// Queues the rows that still differ after the merge, which now contain more here than on the other node.
     pub(super) fn after_merge(&mut self, examined: Vec<DifferingRow>, pair: &ReplicaPair<'_>) -> RepairAction {
         for differing in examined {
+            // This node had no object before, so it has nothing that the other node lacks.
             if !differing.is_stored_here {
                 continue;
             }
 
             let Ok(Some(envelope)) = pair.store.row(&differing.row) else { continue };
+            // `differing.digest` is that of the other node's object, from its listing.
             if Object::digest(&envelope).is_some_and(|our_digest| our_digest != differing.digest) {
                 self.to_send.push_back(differing.row);
             }
@@ -135,7 +146,8 @@ impl Reconciliation {
     }
 }
 
-/// Returns this node's envelope of a row, if the object's context names a storage instance that no longer writes.
+/// Returns this node's envelope of a row, if the object's context names a storage instance that no longer writes. The
+/// stable context lists those in `gone`.
 fn envelope_with_retired_instances(pair: &ReplicaPair<'_>, row: &Bytes) -> Option<Bytes> {
     let stable = pair.store.stability().context(partition_of(pair, row));
     let Ok(Some(envelope)) = pair.store.row(row) else { return None };

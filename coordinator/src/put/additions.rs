@@ -3,9 +3,10 @@
 //!
 //! - The request's *identity*, by which replicas recognise a retry ([`RequestIdentity`]).
 //! - The result of the read before the write, if there was one.
-//! - The *overwrite mark*, which says that a version is a plain overwrite. If Ann and Bob PUT a key at the same time
-//!   without a context, both versions have the mark, and readers see only the one with the later dot. So racing PUTs
-//!   leave no siblings. With a local quorum, the mark applies only among the writes of the client's site.
+//! - The *overwrite mark*, which is for an unconditional PUT without a context whose W is a strict majority. If Ann and
+//!   Bob send such PUTs at the same time, both versions have the mark, and readers see only the one with the later dot.
+//!   So racing PUTs leave no siblings. With a local quorum, the mark applies only among the writes of the client's
+//!   site.
 //! - The context for a *second round* ([`Rewrite`]). A blind write must replace all versions, but the replicas'
 //!   acknowledgements may reveal *concurrent versions* that the coordinator lacked. It then sends the write again to
 //!   replace them, if necessary with a later dot.
@@ -28,7 +29,8 @@ pub(super) struct RequestIdentity {
     pub(super) write_id: u64,
     /// Whether an earlier attempt may have been carried out. Either the client has said so, or this node has made one.
     pub(super) is_repeated: bool,
-    /// The sequence of requests to which the client has assigned this one, and its number there.
+    /// The *series* to which the client has assigned this request, and its number there. A client sends the requests of
+    /// a series one at a time, so request 2 shows that it will not retry request 1.
     series: Option<Series>,
 }
 
@@ -39,8 +41,8 @@ impl RequestIdentity {
 
     /// Takes the write out of its client's series. Called if W is less than a strict majority.
     ///
-    /// A later request of a series lets a replica forget the receipts of the earlier ones (V13). That is unsafe if the
-    /// later request reaches only a minority:
+    /// A replica keeps a *receipt* of each request, to recognise its other attempts. A later request of a series lets
+    /// it forget the receipts of the earlier ones (V13). That is unsafe if the later request reaches only a minority:
     ///
     /// 1. A node forwards request 1 to n1, gets no response, and forwards it to n2. Both store it, under different
     ///    dots. The client knows nothing of that.
@@ -66,8 +68,8 @@ impl RequestIdentity {
     }
 }
 
-/// What the coordinator tells its own store in addition to the change. This is kept across phases, so a write that
-/// begins again keeps what it has read.
+/// What the coordinator tells its own store in addition to the change. A write that has to begin again, for example
+/// because its partition has moved, keeps this, and so keeps what it has read.
 #[derive(Debug, Default)]
 pub(super) struct StoreInstructions {
     /// What the read before the write has found.
@@ -81,8 +83,9 @@ pub(super) struct StoreInstructions {
 impl StoreInstructions {
     /// The instructions of a write that has read nothing yet.
     pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
-        // A weak write goes ahead without having read a majority of the replicas. If the key has only one replica, that
-        // replica is a majority by itself.
+        // `needs_majority` says that W is a strict majority. Any other write is *weak*: it goes ahead without having
+        // read a majority, and so may miss the receipt of an earlier attempt. But if the key has only one replica
+        // (`read_set`), that replica is a majority by itself.
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
         Self { findings: ReadFindings { is_weak, ..ReadFindings::default() }, ..Self::default() }
     }
@@ -101,10 +104,11 @@ pub(super) struct Rewrite {
 impl Write {
     /// Decides whether the version is marked as a plain overwrite. Called when this node begins to coordinate.
     pub(super) fn decide_overwrite_mark(&mut self, now: Now) {
-        // A write that needs a second round but cannot have one gets no mark:
+        // `kind.mark` is the mark that this kind of write normally gets. Rarely, a write that relies on a second round
+        // begins too late to have one, and then gets no mark:
         //
-        // 1. After `exclusive_until`, the client may have given up and written again. A second round could replace that
-        //    later write, so there is none (C12).
+        // 1. Its client is certain to be waiting only until `exclusive_until`. After that, it may have given up and
+        //    written again. A second round could replace that later write, so there is none (C12).
         // 2. Without a second round, this write may keep an earlier dot than an older version that it has missed.
         // 3. If both had the mark, readers would see only the older version. Without it, they see both as siblings.
         let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
@@ -114,6 +118,7 @@ impl Write {
         self.instructions.is_overwrite = mark != OverwriteMark::None;
         self.instructions.site = match mark {
             OverwriteMark::OverwriteOfSite => {
+                // `entry` is the node that the client has asked.
                 let client_site = site(self.plan.scope.view.topology(), self.plan.scope.entry);
                 Some(Metadata::mark_of(client_site))
             }
@@ -131,6 +136,8 @@ impl Write {
         change.metadata.is_overwrite = *is_overwrite;
         change.metadata.site = *site;
 
+        // The store is asked a second time if the version needs a later dot. The new version then replaces the first
+        // one and its concurrent versions.
         if let Phase::SecondRound(second) = &self.phase
             && let Some(rewrite) = &second.rewrite
         {

@@ -10,13 +10,17 @@
 //! 4. C succeeds, and the client is answered. B can no longer begin, so it cannot replace what the client writes next.
 //!
 //! `Forwarding` holds the state of these attempts, and returns a `ForwardDecision` for each event. This file connects
-//! it to the `Write` state machine: it passes events in, and carries out the decisions (`advance_forwarding`).
+//! it to `Write`, the state machine of the whole write: it passes events in, and carries out the decisions
+//! (`advance_forwarding`). The *driver* is the code that runs a `Write` and does its I/O.
+//!
+//! Usually the first candidate succeeds, which takes only `forward`, `send_forward` and `on_forward_reply`.
 //!
 //! The special cases are:
 //!
 //! - If no other node carries out the write, this node may *take over* and coordinate it itself (`coordinate_here`).
-//! - A node may refuse for a reason that soon passes, a `Stall`: its disk is slow, or the bucket is fenced. If no node
-//!   has begun the write, it then starts over after a pause, for as long as the client is certain to be waiting.
+//! - A node may refuse for a reason that soon passes, a `Stall`: its disk is slow, or the bucket's writes are paused
+//!   (*fenced*). If no node has begun the write, it then starts over after a pause, for as long as the client is
+//!   certain to be waiting.
 //! - A node that is no longer a replica names the current replicas, which become the candidates.
 //! - In a sloppy quorum, the fallbacks are candidates after the replicas. If that takes long, the candidates get a
 //!   *probe*, a read of the key, and those that do not answer it are left out.
@@ -52,6 +56,8 @@ impl Write {
     /// Forwards the write to one of the candidates, or fails if there are none. `stall` says whether this node has
     /// declined the write because of a slow disk or a fence.
     pub(super) fn forward(&mut self, candidates: NodeList, stall: Stall, now: Now, actions: &mut Actions) {
+        // `outcome` is `NotApplied` only if no store has the write or can still get it. The new `Forwarding` knows of
+        // no earlier attempts, so after one it could wrongly tell the client that nothing was written.
         assert!(self.outcome() == Outcome::NotApplied, "C1: only a write that no node has begun is handed on");
 
         // A write from another node is not forwarded again, because only its sender decides which nodes get it (C1).
@@ -60,17 +66,21 @@ impl Write {
             let replicas = Box::new(self.plan.replicas());
             return self.answer(Err(Failure::Moved(replicas)), actions);
         };
+        // Every attempt carries this id, by which the replicas recognise them as one write.
         self.identity.write_id = write_id.get();
         // Reset the backoff for nodes that have to be asked again.
         self.pause_doublings = None;
 
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
-        // `nodes` tracks the candidates and their time limits. If all nodes must choose the same candidate, the
-        // evaluator, a slow one is given more time before it is skipped.
+        // `nodes` tracks the candidates and their time limits, and takes three settings:
+        // - `seeks_common_node`: all nodes must choose the same candidate, as for a conditional write. A slow one is
+        //   then given more time before it is skipped.
+        // - `votes`: a slow candidate is skipped only if the next one can get these votes, such as W or a majority,
+        //   without it.
+        // - `may_be_brief`: the first attempt may be *brief*, which gives its node very little time to begin, so that a
+        //   hung node is left early. The next node may then repeat the write, which must be harmless.
         forwarding.nodes.seeks_common_node = self.goes_to_evaluator();
-        // A slow candidate is skipped only if the next one can get these votes, such as W or a majority, without it.
         forwarding.nodes.votes = self.votes_of_coordinator();
-        // A brief first attempt gives its node very little time to begin, so that a hung node is left early.
         forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_retries();
         self.phase = Phase::Forwarding(forwarding);
 
@@ -90,13 +100,13 @@ impl Write {
         }
     }
 
-    /// Stops waiting, or shortens the wait, for nodes that the newest view shows as unresponsive. The driver calls this
-    /// before each wake-up.
+    /// Stops waiting, or shortens the wait, for nodes that the newest view shows as *stalled*: they do not respond
+    /// although others do. This is unrelated to the type `Stall`. The driver calls it before each wake-up.
     pub fn notice_stalls(&mut self, view: &View, now: Now) {
         match &mut self.phase {
             Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(&self.plan, view, now),
-            // This node coordinates. It may be waiting for its own disk, or for a replica that has evaluated the key's
-            // conditions before it.
+            // This node coordinates, and is at the read before the write. That may be waiting for this node's own disk,
+            // or for a replica that was the key's evaluator before.
             Phase::Reading => {
                 self.notice_own_stall(view);
                 self.notice_stalled_evaluators(view);
@@ -108,7 +118,8 @@ impl Write {
     /// Handles a wake-up before the deadline.
     pub(super) fn on_forward_wake(&mut self, now: Now, actions: &mut Actions) {
         let is_pause_over = matches!(&self.phase, Phase::Forwarding(forwarding) if forwarding.is_pause_over(now));
-        // The client is certain to be waiting only until `exclusive_until`.
+        // After a `Stall`, the write pauses and then starts over. But the client is certain to be waiting only until
+        // `exclusive_until`. A write that began later could replace what the client has written since.
         let is_client_waiting = !self.is_answered && now < self.exclusive_until;
         if is_pause_over && is_client_waiting {
             return self.restart(now, actions);
@@ -125,8 +136,9 @@ impl Write {
         now: Now,
         actions: &mut Actions,
     ) {
-        // This node has taken over, and assumes that the other node may have the write. The reply matters only if this
-        // node's store rejects the write (`await_earlier_attempts`).
+        // Rare: the reply is so late that this node has begun to coordinate the write itself, on the assumption that
+        // the other node may have it. The reply matters only if this node's store rejects the write
+        // (`await_earlier_attempts`).
         if !matches!(self.phase, Phase::Forwarding(_)) {
             if let Some(earlier) = &mut self.earlier_attempts {
                 earlier.replies.push((from, result));
@@ -143,6 +155,7 @@ impl Write {
     /// Replaces the candidates if the reported replicas are newer than those of the plan.
     fn update_candidates(&mut self, replicas: &MovedReplicas) {
         let old_epoch = self.plan.epoch;
+        // `follow` adopts the replicas and their epoch if they are newer, up to a limit on the moves of one request.
         self.plan.follow(replicas);
         if self.plan.epoch <= old_epoch {
             return;
@@ -166,8 +179,9 @@ impl Write {
         if self.is_answered {
             return;
         }
-        // Whether only the later attempts are marked as retries. If the client is itself retrying, the first one is
-        // marked too.
+        // An attempt that follows an unanswered one is marked as a retry. The first is not, unless the request is a
+        // retry already (`is_repeated`). `Forwarding` must know, because after several attempts it may report success
+        // only from a marked one (C17).
         let is_first_unmarked = self.marks_retries() && !self.identity.is_repeated;
         let Phase::Forwarding(forwarding) = &mut self.phase else { return };
 
@@ -176,10 +190,13 @@ impl Write {
             timers: &self.timers,
             steps: &self.steps,
             fallbacks: self.fallbacks.available(),
+            // Whether it is harmless if two nodes carry out the write. It is, except for an increment without an
+            // `Idempotency-Key`.
             is_repeatable: self.kind.is_repeatable,
             is_first_unmarked,
-            // An attempt can run out of time before it has replaced the versions that other replicas hold. A write that
-            // suits a brief attempt is one that a further attempt can then complete.
+            // A blind write may run out of time before it has replaced the versions that only other replicas hold. This
+            // says whether a further attempt can finish that, which is so for the same writes that may have a brief
+            // attempt.
             retry_completes: self.kind.suits_brief_attempt(),
             // Set for a write of a large batch, which may fail as busy to save memory.
             is_extra: self.request.change.attempt.is_extra,
@@ -202,6 +219,8 @@ impl Write {
             }
         }
 
+        // Only in a sloppy quorum, and only once: halfway through the first candidate's timeout, find out which
+        // candidates respond at all.
         if self.probes_due_at().is_some_and(|due_at| now >= due_at) {
             self.send_probes(actions);
         }
@@ -234,6 +253,8 @@ impl Write {
         // Copy the `write_id`, which all attempts share, the request's series, and whether it is a retry.
         self.identity.apply_to(&mut write.change);
 
+        // `is_first` means that no node can have begun the write so far. So an attempt after a refusal is a first one
+        // too.
         if !is_first {
             if self.marks_retries() {
                 write.change.attempt.is_retry = true;
@@ -255,13 +276,16 @@ impl Write {
             unreachable!("invariant: only a forwarded write comes back")
         };
 
+        // Nodes that were asked to coordinate are not used as fallbacks now.
         self.fallbacks.exclude(&forwarding.nodes.asked);
+        // `Unknown` if one of them may have the write. This node's own attempt is then a retry.
         self.earlier_outcome = forwarding.outcome();
         if self.earlier_outcome == Outcome::Unknown && self.marks_retries() {
             self.identity.is_repeated = true;
         }
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
-        // The write may be a retry by now, and must then read a quorum first.
+        // `kind` has the decisions that steer the write. A retry must read a quorum first, to find an earlier attempt,
+        // so they are made again.
         self.decide_kind();
 
         // This node is not a replica of the key.
@@ -269,9 +293,10 @@ impl Write {
             return self.coordinate_as_fallback(actions);
         }
 
-        // This node's store may have refused the write before a move, which counted as a failed vote. It is asked again
-        // now, so `forgive` takes that back.
+        // If this node's store has refused the write before, because the partition was moving, that counts as a failed
+        // vote. It is asked again now, so `forgive` takes that back.
         self.plan.quorum.forgive(self.plan.this);
+        // A node that is shutting down passes a conditional write on to the next replica instead.
         self.coordinate_unless_stopping(now, actions);
     }
 

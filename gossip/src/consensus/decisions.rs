@@ -12,8 +12,10 @@
 //!
 //! Two failures go beyond what Paxos tolerates:
 //!
-//! - A node that was restored from an old copy of its disk *lacks votes*: it may have forgotten how it voted. So a node
-//!   abstains after each start, until its disk is confirmed or it learns a value that was decided since (G14).
+//! - A node that was restored from an old copy of its disk *lacks votes*: it may have forgotten how it voted, and could
+//!   break a promise. A node cannot tell that by itself, so it *abstains* from voting after each start. That usually
+//!   ends when the other members confirm that its disk is the latest. Otherwise it ends when the node learns a value
+//!   that was decided since its start (G14).
 //! - If a majority of the voters is lost for good, nothing can be decided. A *recovery* then continues the chain, with
 //!   the agreement of all remaining members, the *survivors* (G16).
 //!
@@ -69,8 +71,11 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
     /// All nodes that must learn the value.
     fn members(&self) -> impl Iterator<Item = NodeId>;
 
-    /// The position in the chain. Positions are ordered by the *recovery count*, the number of recoveries so far, and
-    /// then by epoch. Two different recoveries with the same count have no order, which is a `Conflict`.
+    /// The position in the chain.
+    ///
+    /// Positions are ordered by the *recovery count*, the number of recoveries so far, and then by epoch. So a value
+    /// after a recovery is later than any that the lost voters may have gone on to decide. If two groups of survivors
+    /// each recover on their own, their recoveries have the same count and no order, which is a `Conflict`.
     fn position(&self) -> Position {
         Position { recovery: self.recovery_id(), epoch: self.epoch() }
     }
@@ -79,7 +84,8 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
 /// How a proposal ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// A later value was decided. If it is another proposer's value, the caller must compute its change again.
+    /// A later value was decided, which need not be the proposed one. If it is another proposer's value, the caller
+    /// must compute its change again.
     Chosen(T),
     /// The proposal found no majority in time. It may still be decided later.
     NoMajority,
@@ -147,8 +153,8 @@ impl<T: Decided> Decisions<T> {
     /// Notes that the disk is an old copy, so votes may be missing. If the node restarts before the state is durable,
     /// the caller must call this again.
     ///
-    /// A proposal under way ends. The node may vote again only after a decision that is made from now on, and a
-    /// proposal that began earlier cannot show that a decision is so recent.
+    /// A proposal under way ends. The node uses the responses to its own proposal to learn which decisions are still
+    /// open (see `on_vote`). Responses from before this call cannot show that a decision is still open now.
     pub fn distrust_disk(&mut self) {
         self.acceptor.distrust_disk();
         self.end(Outcome::NoMajority);
@@ -186,14 +192,15 @@ impl<T: Decided> Decisions<T> {
         }
 
         self.outcome = None;
+        // The proposer begins above this round, and so above any ballot that this node has promised.
         let round = self.round.max(self.state().promised.round);
         self.proposer = Some(Proposer::propose(self.this, known, value, round, self.random.bits()));
     }
 
     /// Proposes a value for a cluster that has lost a majority of its voters for good (G16).
     ///
-    /// The value's recovery count must be higher than the count in [`AcceptorState::recovery`]. `survivors` are the
-    /// nodes that must agree, usually all members that are not declared lost.
+    /// The value's recovery count must be higher than that of [`AcceptorState::recovery`], the last recovery to which
+    /// this node has agreed. `survivors` are the nodes that must agree, usually all members that are not declared lost.
     pub fn recover(&mut self, value: T, survivors: BTreeSet<NodeId>, now: Duration) {
         self.propose(value);
         if let Some(proposer) = &mut self.proposer {
@@ -224,8 +231,9 @@ impl<T: Decided> Decisions<T> {
         let response = self.acceptor.handle(request);
         self.end_if_decided();
 
-        // A node that agrees to a recovery abandons its own ordinary proposal (G16). That proposal may have counted
-        // votes that the voters' disks have since forgotten, and the recovery would replace whatever it decided.
+        // Rare: the request was for a recovery, and this node has agreed, which changes `recovery`. It then abandons
+        // its own ordinary proposal (G16). That proposal may have counted votes that the voters' disks have since
+        // forgotten, and the recovery would replace whatever it decided.
         let has_joined_recovery = self.state().recovery != recovery_before;
         if has_joined_recovery && !self.is_proposing_recovery() {
             self.withdraw();
@@ -258,6 +266,7 @@ impl<T: Decided> Decisions<T> {
         now: Duration,
     ) -> Result<(), Conflict> {
         match response {
+            // The other node has responded with its latest decided value. `learn` adopts that if it is later.
             DecisionResponse::Known(value) => self.acceptor.learn(value)?,
             DecisionResponse::Conflict(conflict) => return Err(conflict),
             vote => self.on_vote(from, request, vote, now)?,
@@ -278,11 +287,11 @@ impl<T: Decided> Decisions<T> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
         let decided = proposer.reply(from, request, vote, now);
 
-        // The responses can end this node's abstention (G14):
+        // The responses to its own proposal also tell an abstaining node when it may vote again (G14):
         //
         // 1. The node starts, and may have forgotten votes. It knows value 7, and proposes a successor.
-        // 2. A majority promises the ballot without having accepted any value. So 8 was not decided yet
-        //    (`without_successor`).
+        // 2. A majority promises the ballot without having accepted any value. So 8 was not decided yet, and
+        //    `without_successor` returns the position of 7.
         // 3. Before its start, the node can therefore have voted on 8, but not on 9. Once it learns 8, it may vote
         //    again.
         if let Some(position) = proposer.without_successor() {
@@ -318,7 +327,8 @@ impl<T: Decided> Decisions<T> {
         self.proposer.as_ref().is_some_and(Proposer::is_recovery)
     }
 
-    /// Ends the proposal under way if this node has learnt a new value since the proposal began.
+    /// Ends the proposal under way if this node has learnt a new value since the proposal began. `after` is the
+    /// position of the value whose successor is being proposed.
     fn end_if_decided(&mut self) {
         if let Some(proposer) = &self.proposer
             && proposer.after() != self.known().position()

@@ -15,9 +15,6 @@
 //!
 //! A row is *published* once reads can see it. A write is *in flight* until step 4, and other work can wait for the
 //! writes that are in flight. Keys that share a lock form a *stripe*, which also lists their queued writes.
-//!
-//! Two kinds of index appear here. `IndexChange` is about the store's own entries for every row, such as its name for
-//! listings and its expiry times. `Indexing` and `FieldIndexChanges` are about a bucket's secondary indexes.
 
 mod access;
 
@@ -62,7 +59,8 @@ pub(super) struct QueuedRow {
     pub(super) durability: Durability,
     /// The hints for replicas that are down.
     pub(super) hints: SmallVec<HintRow, 1>,
-    /// The change to the entries by which the store finds the row: its name for listings, its expiry times, and so on.
+    /// The change to the entries that the store keeps for every row, such as its name for listings and its expiry
+    /// times. These are not the bucket's secondary indexes, which `Indexing` and `FieldIndexChanges` are about.
     pub(super) index: IndexChange,
     pub(super) cause: Cause,
 }
@@ -150,7 +148,8 @@ impl Store {
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
 
-        // Lock the key and read its stored state. `access.gate` has the bucket's settings.
+        // `admit` locks the key and reads its stored state. It refuses the write if the partition has moved, or if the
+        // bucket is not eventual. `access.gate` has the bucket's settings.
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
 
@@ -194,7 +193,8 @@ impl StoreCore {
             row::apply(object, change, &facts).map_err(|refusal| self.counters.refused(refusal))?;
 
         // `base` tells the other replicas on which row this write builds. One that has the same row can then take the
-        // new receipts without merging them. That is allowed only if they already include the old ones.
+        // new receipts (the row's records of recent requests) without merging them with its own. That is allowed only
+        // if the new ones include the old.
         updated.base = match replaced {
             ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
             _ => None,
@@ -255,6 +255,9 @@ impl StoreCore {
     }
 
     /// Queues a row, and releases the key's lock. On `Err` nothing is queued and `done` is not called.
+    ///
+    /// It first enters the write in the store's bookkeeping, then builds the batch, and submits it. If the engine
+    /// refuses the batch, the bookkeeping is undone.
     pub(super) fn commit(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -285,7 +288,7 @@ impl StoreCore {
         let period = entered.into_period();
 
         // `sync_progress` tracks which queued writes are on disk. Each write is announced to it here, and its `end` or
-        // `end_copy` follows once the write is submitted. A bulk copy is a row from a partition transfer. It needs no
+        // `end_copy` follows once the write is submitted. A *bulk copy*, a row from a partition transfer, needs no
         // fsync (`Interval`) and may bypass the commit log, so it is counted apart.
         let is_bulk_copy = durability == Durability::Interval && matches!(cause, Cause::Copy(_));
         let sync_point = if is_bulk_copy {
@@ -367,8 +370,9 @@ impl StoreCore {
         let Some(indexing) = indexing else { return FieldIndexChanges::default() };
         let (entries, departures) = indexing.changes(key, envelope, index.old_row_is_indexed());
 
-        // Only the replica that a copied row came from knows which index positions it has left lately. So the time of
-        // the copy is noted, to show that the departures here are incomplete in this partition.
+        // A *departure* is an index position that a key has just left, which running queries need to know. For a copied
+        // row, only its source knows the recent ones. So the time of the copy is noted, to show that this node's
+        // departures are incomplete in this partition.
         if matches!(cause, Cause::Copy(_))
             && let Some(serving) = self.serving.get()
         {
@@ -384,6 +388,7 @@ impl StoreCore {
         match (result, self.serving.get()) {
             (Ok(()), Some(serving)) => self.note_published(serving, &write),
             (Err(EngineError::DiskFull), _) => {
+                // This makes the store refuse all writes until its next check of the disk space.
                 self.writes.guard.full();
                 add_one(&self.counters.failures);
             }
@@ -391,7 +396,8 @@ impl StoreCore {
         }
 
         let mut notification = None;
-        // Take the write off its stripe's queue. `waiters` are the callers that have waited for this write.
+        // Take the write off the queue of its stripe, the keys that share its lock. `is_last` says that no later write
+        // of the key is queued. `waiters` are the callers that have waited for this write.
         let waiters = self.writes.stripes.finish(write.token, write.id, |row_key, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
             if is_stored
@@ -446,7 +452,8 @@ impl StoreCore {
         self.write_entries(SmallVec::from([row]), generation, Durability::Interval)
     }
 
-    /// Queues changes of index entries. They count as writes in flight, so a background pass waits for them.
+    /// Queues changes of rows that are not objects, such as index entries, without waiting for them. They count as
+    /// writes in flight, so a background pass waits for them.
     pub(super) fn write_entries(
         self: &Arc<Self>,
         entries: Batch,

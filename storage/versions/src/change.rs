@@ -56,9 +56,11 @@ pub struct Change {
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
-    /// Further versions that the write stores in the same step, as siblings of its own version. Such a write replaces
-    /// all versions that the replica has or that its context covers. Of each further version, only the value, the
-    /// metadata, the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
+    /// Rare: further versions that the write stores in the same step, as siblings of its own version. A key with
+    /// siblings is loaded from a dump in this way.
+    ///
+    /// Such a write replaces all versions that the replica has or that its context covers. Of each further version,
+    /// only the value, the metadata, the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
     pub further_versions: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
@@ -70,6 +72,9 @@ pub struct Change {
 }
 
 /// One attempt of a request. It travels with a forwarded write.
+///
+/// Most fields serve to recognise retries. The exceptions are `is_extra`, `is_restore` and `guards_ttl`, which are
+/// options of the write. The default is an ordinary first attempt.
 #[derive(Clone, Debug, Default)]
 pub struct Attempt {
     /// Whether this is a retry, so that an earlier attempt may have been applied. Only from cluster version 8 on.
@@ -77,13 +82,17 @@ pub struct Attempt {
     /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
     pub is_client_retry: bool,
     /// The earliest time at which the first attempt can have begun, in µs since 1970, by the slowest clock among the
-    /// members. If the row has dropped only receipts from before this time, it cannot have forgotten this request.
+    /// members.
+    ///
+    /// Say this is 10:05, and the row has no receipt of the request. If the row has dropped only receipts from before
+    /// 10:00, it has never applied the request. If it has dropped one from 10:07, it cannot tell.
     pub since_us: u64,
     /// The request's place in a series of writes that its client sends one at a time. It tells the replica that the
     /// earlier ones will not be retried. Only from cluster version 8 on.
     pub series: Option<Series>,
-    /// The [citations](Object::citations) that came with the client's context: receipts of the writes that it has seen,
-    /// so that this write also replaces late retries of those. Only from cluster version 8 on.
+    /// The [citations](Object::citations) that came with the client's context: receipts of the writes that it has seen.
+    /// If Bob reads Ann's write and replaces it, his write carries her receipt, so that a late retry of hers does not
+    /// bring her value back. Only from cluster version 8 on.
     pub citations: Bytes,
     /// Set when a key is rewritten because its bucket's mode or N changes: the key's latest requests with an
     /// `Idempotency-Key`, so that their retries are still recognised afterwards.
@@ -102,22 +111,28 @@ pub struct Attempt {
     pub is_restore: bool,
     /// For a register: whether the write is refused if the present value has a TTL. Only from cluster version 11 on.
     pub guards_ttl: bool,
-    /// For a register: when the node that received the client's request began it, in µs since 1970, by the fastest
-    /// clock in the cluster. All attempts by that node carry the same time, and their receipts are never dated earlier.
-    /// So a retry can tell whether the row may have forgotten such a receipt. 0 if it is not known, as before cluster
-    /// version 9.
+    /// The counterpart of `since_us` for a register, in µs since 1970: when the node that received the client's request
+    /// began it, by the fastest clock in the cluster.
+    ///
+    /// All attempts by that node carry the same time, and their receipts are never dated earlier. So if the row has
+    /// dropped only receipts from before this time, it has forgotten none of them. 0 if it is not known, as before
+    /// cluster version 9.
     pub asked_us: u64,
 }
 
-/// What the coordinator has found out before it asks its store to write. The default is that of a write that reads
-/// nothing.
+/// What the coordinator has found out before it asks its store to write.
+///
+/// Most writes read no other replica first, and have the default. A conditional write does, and so does a retry that
+/// has to look for the receipt of an earlier attempt.
 #[derive(Clone, Debug, Default)]
 pub struct ReadFindings {
     /// The merge of what other replicas hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the write goes on without having read a majority, so that it may miss the receipt of an earlier attempt.
-    /// It is set only for writes that do not need a majority, such as those with W=1. So false does not mean that a
-    /// majority was read; `Change::knows_quorum` tells that.
+    /// Whether the write does not need a majority at all, as with W=1. It then goes on without having read one, and may
+    /// miss the receipt of an earlier attempt.
+    ///
+    /// False does not mean that a majority was read: an ordinary first attempt with W=2 reads nothing.
+    /// `Change::knows_quorum` tells that.
     pub is_weak: bool,
     /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
@@ -136,16 +151,19 @@ impl Change {
         if id == 0 { None } else { Some(id) }
     }
 
-    /// Whether this attempt may be applied even if it has a receipt. That holds for a renewal that has an
-    /// `Idempotency-Key` and is not marked as a retry. Earlier releases ignored that header in a renewal, so a script
-    /// may send the same value with all its renewals.
+    /// Whether this attempt may be applied even if the row has a receipt with its id.
+    ///
+    /// That holds for a renewal that has an `Idempotency-Key` and is not marked as a retry. Earlier releases ignored
+    /// that header in a renewal, so a script may send the same value with all its renewals, and each must still extend
+    /// the TTL.
     pub fn may_renew_again(&self) -> bool {
         let renews_document = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         let is_renewal = renews_document || self.renews();
         is_renewal && Metadata::is_chosen_by_client(self.metadata.write_id) && !self.attempt.is_retry
     }
 
-    /// Whether the write only gives a version a new TTL.
+    /// Whether the write only gives a plain value a new TTL. Such a renewal is expressed as a condition, whereas that
+    /// of a document is the edit `Action::Refresh`.
     pub fn renews(&self) -> bool {
         if mutant("renews as a new version") {
             return false;
@@ -184,8 +202,8 @@ impl Change {
         self.has_read_replicas() && !self.findings.is_local
     }
 
-    /// Whether the coordinator has read the write's quorum first, even if that is only the majority of one site. A
-    /// conditional write always does.
+    /// Whether the coordinator has read the write's quorum first, as a conditional write always does. Unlike
+    /// `knows_quorum`, this also counts the majority of one site.
     pub(crate) fn has_read_replicas(&self) -> bool {
         self.condition.is_some() || self.findings.learnt.is_some()
     }
@@ -218,9 +236,9 @@ pub struct Updated {
     /// Whether the request had been applied already, so that this repeats the response to that attempt. The store
     /// cannot tell whether the client or a forwarding node has made that attempt.
     pub is_replayed: bool,
-    /// The digest of the row that the write has replaced, if the new row [includes its
-    /// receipts](crate::row::Applied::includes_old_receipts). A replica that holds that old row can then merge without
-    /// comparing receipts. The store sets this field.
+    /// An optimisation: the digest of the row that the write has replaced. A replica that holds exactly that row can
+    /// take the new receipts without comparing them with its own. The store sets this only if the new row [includes the
+    /// old receipts](crate::row::Applied::includes_old_receipts).
     pub base: Option<u64>,
 }
 

@@ -14,7 +14,8 @@
 //! repeated for each further replica that reports, until the write is `Everywhere`. So a client that reads the key
 //! after each event always ends up with the last value.
 //!
-//! The caller passes reports to `add`, and takes the due events from `events`. The live watchers of a bucket share one
+//! The caller passes reports (`Change`s) to `add`, and takes the due events from `events`. A write moves from `waiting`
+//! to `sent`, and a copy of its event lies in `due` until it is taken. The live watchers of a bucket share one
 //! `KeyStates`, and a client that catches up on missed events has its own.
 //!
 //! Reports come from each node's *log* of recent writes, where each has a *stamp*, a time in µs. An event's *id* is a
@@ -36,7 +37,8 @@ const PATIENCE_US: u64 = 5_000_000;
 /// Maximum number of waiting writes of one key. Each report is compared with all of them.
 const WAITING_OF_KEY_MAX: usize = 1_024;
 
-/// Tells whether reads show a write of a key, given the nodes that have the write.
+/// Tells whether reads show a write of a key, given the nodes that have the write. The results are ordered:
+/// `Partial < AmongThoseUp < Everywhere`.
 pub(super) type VisibilityCheck<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
 
 /// When a report arrives.
@@ -56,11 +58,12 @@ pub struct KeyStates {
     changes_max: usize,
     /// The last event of each key.
     sent: HashMap<String, LastEvent>,
-    /// The number and the key of each event, oldest first.
+    /// The number and the key of each event, oldest first. It decides which keys `sent` forgets.
     order: VecDeque<(u64, String)>,
     /// For each key, the writes that reads can still miss, oldest first.
     waiting: HashMap<String, Vec<WaitingWrite>>,
-    /// The key and the first report of each waiting write, by the write's number.
+    /// The key and the first report of each waiting write, by the write's number. It has exactly the writes in
+    /// `waiting`, so its first entry is the first write in that key's list.
     arrivals: BTreeMap<u64, (String, Arrival)>,
     /// The last sequence number that was given to an event or to a waiting write. These numbers only record their
     /// order.
@@ -77,7 +80,8 @@ struct LastEvent {
     number: u64,
     /// The merge of all writes that have had an event.
     object: Object,
-    /// Set while the event is early, to the nodes that have all of `object`.
+    /// Set while the event is *early*, that is, while a read can still miss one of its writes. It lists the nodes that
+    /// are known to have all of `object`.
     early_holders: Option<Vec<NodeId>>,
 }
 
@@ -151,7 +155,8 @@ impl KeyStates {
             self.last_number += 1;
             self.arrivals.insert(self.last_number, (key.clone(), arrival));
 
-            // Nodes that have reported a later state have this write too. The reporting node itself is added below.
+            // Say B has reported y, which replaces x, and only now does A report x. Then B counts as a holder of x too.
+            // The reporting node itself is added below.
             let holders = match writes.iter().find(|write| write.object.dominates(&object)) {
                 Some(later) => later.holders.iter().copied().filter(|holder| *holder != node).collect(),
                 None => Vec::new(),
@@ -159,8 +164,8 @@ impl KeyStates {
             writes.push(WaitingWrite { number: self.last_number, holders, object: object.clone() });
         }
 
-        // The node becomes a holder of every waiting write that its report dominates, and the writes that reads now
-        // show are due. If too many are waiting, the first, which is the oldest, is due in any case.
+        // The node becomes a holder of every waiting write that its report dominates (contains or replaces). A write is
+        // due once reads show it, or all replicas that are up have it.
         let mut must_make_room = writes.len() > WAITING_OF_KEY_MAX;
         writes.retain_mut(|write| {
             let mut visibility = Visibility::Partial;
@@ -169,6 +174,7 @@ impl KeyStates {
                 visibility = visibility_of(key, &write.holders);
             }
 
+            // Rare: if too many are waiting, the first, which is the oldest, is due in any case.
             let is_due = must_make_room || visibility > Visibility::Partial;
             must_make_room = false;
             if is_due {
@@ -189,6 +195,8 @@ impl KeyStates {
             return;
         }
 
+        // The event may merge several writes. A node that reports only some of them does not become a holder, but still
+        // causes a repetition.
         if object.dominates(&sent.object) {
             holders.push(node);
         }
@@ -228,8 +236,10 @@ impl KeyStates {
         std::mem::take(&mut self.due)
     }
 
-    /// The id for the next events, if the logs have been read up to this stamp. It stays before the oldest waiting
-    /// write, so that a client that resumes from it does not skip that write.
+    /// The id for the next events, if the logs have been read up to this stamp.
+    ///
+    /// It stays before the oldest waiting write. Say the logs are read up to 100, and a write from 90 still waits. A
+    /// client that resumed from 100 would never get its event, so the id is below 90.
     pub(super) fn id(&self, read_upto: u64) -> u64 {
         match self.arrivals.values().next() {
             Some((_, oldest)) => oldest.id.min(read_upto),
@@ -270,7 +280,8 @@ impl KeyStates {
         self.sent.get(key).is_some_and(|sent| !sent.awaits(node) && sent.object.dominates(object))
     }
 
-    /// Merges the state of a live event with the key's last event. Returns `None` if the live event adds nothing.
+    /// Merges the state of a live event with the key's last event. Returns `None` if the live event adds nothing. After
+    /// an early event, even the same state is passed on, because a read may show more by now.
     fn merge_if_new(&self, key: &str, mut object: Object) -> Option<Object> {
         let Some(sent) = self.sent.get(key) else { return Some(object) };
         if !sent.is_early() && sent.object.dominates(&object) {
@@ -304,7 +315,7 @@ impl KeyStates {
             return;
         }
 
-        // A register's new leader writes the present value again, under a new dot. What clients can see of it
+        // Rare: a register's new leader writes the present value again, under a new dot. What clients can see of it
         // (`appearance`) stays the same, so it gets no event, unless the last one was early.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
         if !was_early && is_restated {
