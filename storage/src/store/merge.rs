@@ -88,7 +88,7 @@ impl Store {
     /// - `planned` is the epoch of the topology with which the coordinator chose the replicas.
     /// - `mode` says whether the call may wait for the disk.
     /// - `claim` is called once the merge has passed its checks, with the dots of the stored values that are
-    ///   [concurrent](Object::concurrent_with) with the envelope. It returns the callback that gets the result of the
+    ///   [concurrent](Object::unseen_by_write) with the envelope. It returns the callback that gets the result of the
     ///   write. If the caller has given up in the meantime, it returns `None`, and the envelope is not stored.
     pub fn merge(
         &self,

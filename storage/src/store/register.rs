@@ -164,7 +164,7 @@ impl LocalCopy {
 }
 
 /// What this node keeps in memory for registers. The promises are kept by partition, in
-/// [`Rounds`](super::rounds::Rounds).
+/// [`LeaderRounds`](super::rounds::LeaderRounds).
 #[derive(Default)]
 pub(super) struct RegisterState {
     /// Which replication factors have buckets with leases. A lease lets a leader serve reads alone.

@@ -238,7 +238,7 @@ pub struct Updated {
     pub is_replayed: bool,
     /// An optimisation: the digest of the row that the write has replaced. A replica that holds exactly that row can
     /// take the new receipts without comparing them with its own. The store sets this only if the new row [includes the
-    /// old receipts](crate::row::Applied::includes_old_receipts).
+    /// old receipts](crate::row::AppliedWrite::includes_old_receipts).
     pub base: Option<u64>,
 }
 

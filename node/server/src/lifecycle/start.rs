@@ -75,10 +75,10 @@ pub struct Server {
 pub enum MembershipEnd {
     /// The node was asked to leave, and has handed over all its data.
     Left,
-    /// The node was removed while it was away. It can [begin again](Server::begin_again).
+    /// The node was removed while it was away. It can [begin again](Server::restart_as_new_node).
     Removed,
     /// The members remember starts of this node that its disk lacks, so the disk is an old copy. The node must
-    /// [start again](Server::start_again), to be refilled.
+    /// [start again](Server::restart_as_old_copy), to be refilled.
     Outdated,
 }
 

@@ -57,7 +57,7 @@ const BYTES_MAX: usize = 2_000;
 const SHARED_BYTES: usize = 2_480;
 
 /// The id of the note that says how many values the client has seen. It is also the top bit of an id: that bit is clear
-/// in the id of a [run](super::counter::Run::id), and set in all others.
+/// in the id of a [run](super::counter::RunId::id), and set in all others.
 const VALUES: u64 = 1 << 63;
 /// The id of a flag: no note was left out.
 const COMPLETE: u64 = VALUES + 1;

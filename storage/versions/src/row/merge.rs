@@ -62,7 +62,7 @@ pub enum BaseRow {
     /// Nothing is known about that row.
     Unknown,
     /// It equals the row that this replica holds, and the object [includes its
-    /// receipts](super::Applied::includes_old_receipts). The merge can then skip the costly comparison of receipts.
+    /// receipts](super::AppliedWrite::includes_old_receipts). The merge can then skip the costly comparison of receipts.
     HeldRow,
 }
 
