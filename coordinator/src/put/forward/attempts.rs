@@ -62,7 +62,10 @@ pub(super) enum ForwardDecision {
     /// Wait for a reply until this time, or until the deadline.
     WakeAt(Now),
     /// Send the write to a node, and then wait as for `WakeAt`.
-    Ask { attempt: ForwardAttempt, wake_at: Now },
+    Ask {
+        attempt: ForwardAttempt,
+        wake_at: Now,
+    },
     CoordinateHere,
     Answer(Result<WriteAnswer, Failure>),
 }

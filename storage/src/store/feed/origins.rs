@@ -124,7 +124,7 @@ impl ChangeFeed<'_> {
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 
-        // The main work is done. The rest raises the stamps of keys that may have changed without an entry.
+        // The remaining step raises the stamps of keys that may have changed without an entry.
         //
         // First, this disk has no entries from before `record.since`, when it learnt that the feed was on. Say the feed
         // offers the changes after 100 (`after_us`), and a write takes up to 10 to reach its replicas
