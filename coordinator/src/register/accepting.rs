@@ -40,7 +40,7 @@ impl Register {
         let RegisterPhase::Leading(LeaderPhase::Proposing { durable }) = self.phase else { return };
         // This lists the replicas that refuse the version for lack of disk space.
         self.full_replicas.clear();
-        // If the request has to start over, it needs a round above `tried_in`.
+        // If the request needs an election later, it must get a round above `tried_in`.
         self.tried_in = self.tried_in.max(proposed.round);
 
         // A majority is already known to have this version.

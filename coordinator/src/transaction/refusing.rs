@@ -1,8 +1,8 @@
 //! Decides what the client is told after a line of a transaction was *refused*: its condition or its operation has
 //! failed.
 //!
-//! A transaction evaluates and locks its keys in the order of their names, so one line can be refused before the other
-//! keys were asked. Reporting that refusal can be wrong in two ways:
+//! A transaction evaluates and locks its lowest key first, and only then the others, so one line can be refused before
+//! the other keys were asked. Reporting that refusal can be wrong in two ways:
 //!
 //! - The request is a retry, and an earlier attempt has committed (N8). Say a sale takes the last item, and the client
 //!   retries it: the stock check now fails, although the sale was made. So the keys that the transaction writes, the

@@ -238,7 +238,7 @@ impl Topology {
     /// Returns the change with which a new node becomes a member.
     ///
     /// That is `Replace` if a member with the same name is down and in the same region, and otherwise `Join`. A `Join`
-    /// is refused as `NameTaken` if there is such a namesake.
+    /// is refused as `NameTaken` if the member with the same name is not down.
     pub fn admission(&self, new: TopologyMember, is_down: impl Fn(NodeId) -> bool) -> Result<Change, ChangeRefused> {
         let namesake = self
             .members

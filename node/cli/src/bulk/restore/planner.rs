@@ -170,7 +170,8 @@ impl<'a> BucketPlanner<'a> {
     /// Checks that `--missing` or `--undo-from` can be applied to a bucket.
     ///
     /// A linearizable bucket that the operator has not asked for explicitly is left out, by setting `bucket.conflict`.
-    /// An error fails the whole restore, because the nodes or the token do not support these policies.
+    /// An error means that the read has failed, or that the nodes or the token do not support these policies. The
+    /// caller then leaves the bucket out as failed, and goes on with the others.
     async fn check_requested_policy(&self, bucket: &mut BucketPlan) -> Result<(), Failure> {
         let allows_registers = self.args.bucket.is_some() || self.args.key.is_some() || self.args.overwrite_registers;
         if bucket.properties.after.is_linearizable() && !allows_registers {
