@@ -1,9 +1,10 @@
 //! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
 //!
-//! Anti-entropy rounds and partition transfers use a [`ReplicaPair`] for this, on both nodes. The topology's *table*
-//! lists the replicas of each partition in order, and a bucket is stored on the first N of them. With the list A, B, C,
-//! D, E, the nodes A and D share the partition, but only its keys in buckets with an N of 4 or more. So tests of a
-//! partition use the largest N of any bucket, and tests of a row use the N of its own bucket.
+//! A [`ReplicaPair`] tells what two nodes have in common, for anti-entropy and for the copying of a partition in a
+//! move. That depends on the bucket. Each partition has an ordered list of replicas, and a bucket is stored on the
+//! first N of them. With the list A, B, C, D, E, the nodes A and D share the partition, but only its keys in buckets
+//! with an N of 4 or more. So a method about a partition uses the largest N of any bucket, and one about a row uses the
+//! N of the row's bucket.
 //!
 //! While a partition moves, there are two senses of being a replica. If F replaces C in a bucket with N = 3:
 //!
@@ -13,16 +14,15 @@
 //! Filled    A, B, C, F     A, B, F
 //! ```
 //!
-//! The similar tests in this file differ in who is tested, and in which sense:
+//! A node that takes writes may thus still lack old rows, while one in the read set has its copy. The similar methods
+//! differ in which node they ask about, and in which sense:
 //!
-//! | test | of a partition | of a row |
+//! | question | for a partition | for a row |
 //! |---|---|---|
-//! | both nodes take writes | `shares` | `shares_row` |
-//! | this node is in the read set | `reads_from_this` | `takes_row` (with one rare exception) |
-//! | the peer is in the read set | | `is_owned_by_peer` |
-//! | both take writes, and the peer must copy it | | `hands_over_row` |
-//!
-//! A *resize* is a change of a bucket's N, and moves partitions in the same way.
+//! | Do both nodes take writes? | `shares` | `shares_row` |
+//! | Is this node in the read set? | `reads_from_this` | `takes_row` (with one rare exception) |
+//! | Is the peer in the read set? | | `is_owned_by_peer` |
+//! | Do both take writes, and must the peer copy it? | | `hands_over_row` |
 //!
 //! The store keeps no inner levels of a partition's Merkle tree. The digest of any subtree is the XOR of its leaves.
 //! `Roots` collects the roots with which a round begins, and `digests` computes the lower levels.
@@ -46,7 +46,8 @@ pub struct ReplicaPair<'a> {
     pub view: &'a View,
     /// The other node.
     pub peer: NodeId,
-    /// Returns the N that a bucket had before any resize. The view knows about the resizes.
+    /// Returns a bucket's first N, from before any *resize* (a change of its N). The view records the resizes, and so
+    /// can compute the present N from it.
     pub n: &'a (dyn Fn(&str) -> FirstN + Send + Sync),
     /// The largest N of any bucket.
     pub n_max: ReplicationFactor,
@@ -89,8 +90,9 @@ impl ReplicaPair<'_> {
             return false;
         }
 
-        // Is either node a receiver? Even a replica can be one, if it gains the buckets with a smaller N. If a repair
-        // delivered those rows before the copy did, they would count as new writes, for example in watches.
+        // Is either node a receiver? Even a node in the read set can be one. If the list A, B, C, D becomes A, B, D, C,
+        // then D already has the buckets with N = 4, but must copy those with N = 3. If a repair delivered those rows
+        // before the copy did, they would count as new writes, for example in watches.
         let nodes = [self.peer, self.view.this()];
         if self.view.topology().handovers(partition).iter().any(|handover| nodes.contains(&handover.receiver)) {
             return true;
@@ -106,8 +108,11 @@ impl ReplicaPair<'_> {
             && self.takes_writes(self.view.this(), partition, self.n_max)
     }
 
-    /// Whether the table lists a node as a replica, before or after a move. Unlike `shares`, this also covers the slots
-    /// that no bucket uses: the table is widened before a bucket's N rises, and narrowed long after it falls.
+    /// Whether a node is anywhere in the partition's list of replicas, before or after a move. The *table* is these
+    /// lists for all partitions. Such a node may copy the partition, or be copied from.
+    ///
+    /// Unlike `shares`, this also covers positions beyond the largest N: the lists are lengthened before a bucket's N
+    /// rises, and shortened long after it falls.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
 
@@ -180,8 +185,8 @@ impl ReplicaPair<'_> {
     /// Whether the cluster has forgotten the other node: the topology lists it neither as a member nor as a recent
     /// former member (G26).
     ///
-    /// This is rare, and happens if the decision that admitted the node was lost. Such a node offers its rows to all
-    /// replicas, including the new replicas of a move.
+    /// This is rare, and happens if the decision that admitted the node was lost. Before such a node removes its rows,
+    /// it offers them to all replicas, including the new replicas of a move.
     pub(crate) fn is_peer_forgotten(&self) -> bool {
         self.view.topology().is_stranger(self.peer)
     }
@@ -219,8 +224,8 @@ impl ReplicaPair<'_> {
     }
 }
 
-/// The Merkle roots of the partitions that a node can compare with another: those whose tree is complete and whose data
-/// is trusted. A partition that may have lost writes is refilled first ([`crate::refill`]).
+/// The Merkle roots of the partitions that this node can compare with another. It leaves out a partition whose tree is
+/// not built yet, and an *untrusted* one, which may have lost writes and is refilled first ([`crate::refill`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roots {
     pub(crate) partitions: PartitionSet,
@@ -232,7 +237,7 @@ impl Roots {
     /// The current roots of the partitions in `shared` that can be compared.
     pub fn of(store: &Store, shared: &PartitionSet) -> Self {
         let untrusted = store.recovery().untrusted();
-        // `of` returns the number of partitions in the ring.
+        // `shared.of()` is the number of partitions in the ring.
         let mut partitions = PartitionSet::empty(shared.of());
         let mut roots = Vec::new();
 

@@ -21,25 +21,26 @@
 //! ```
 //!
 //! # Exceptions
-//! | A's turn | why | A must begin by | B is asked | decided by |
-//! |---|---|---|---|---|
-//! | is extended | B would be no quicker | 400 ms | after 400 ms | `extend_turn_if_needed` |
-//! | ends early | a brief attempt, and A has stalled | 50 ms | from 50 ms on | `pass_over_stalled` |
-//! | continues | A has failed, but gets another try | a new time | after that try | `ask_again` |
+//! Three things can change A's turn. None of them lets B be asked while A can still begin.
 //!
-//! The first attempt can be *brief*: its time to begin is only the failover delay, a short time that is derived from
-//! measured response times, here 50 ms. If A then stalls, that is, stays silent while other nodes respond, B need not
-//! wait for 400 ms (C20). If A is merely late, it refuses, and is asked again with the full time.
+//! **It ends early if A hangs** (`pass_over_stalled`, C20). The first attempt can be *brief*: its time to begin is only
+//! the failover delay, which is derived from measured response times, say 50 ms. If A *stalls*, that is, stays silent
+//! while other nodes respond, B is asked from 50 ms on. Otherwise the turn still lasts 400 ms.
 //!
-//! B would be no quicker in two cases:
+//! **It is extended if B would be no quicker** (`extend_turn_if_needed`). A must still begin by 400 ms, but this node
+//! waits longer for its reply. There are two reasons:
 //!
 //! - B would need A's *vote*, its acknowledgement towards the quorum, anyway (C22).
-//! - A is a *common node* and the other replicas are slow too. A common node is the key's leader, or the evaluator of
+//! - A is a *common node*, and the other replicas are slow too. A common node is the key's leader, or the evaluator of
 //!   its conditions. All nodes must choose the same one, so they should not leave it merely because of a general
 //!   overload. The measure is the replicas' [`pace`](crate::pace), the time that they currently take to respond or to
 //!   sync.
 //!
-//! At each wake-up, the state machine calls `extend_turn_if_needed` and `pass_over_stalled` before `advance`.
+//! **It continues if A replies that it has lacked time** (`ask_again`). After a brief attempt, or if it is a common
+//! node, A is then asked again, with a new time to begin.
+//!
+//! At each wake-up, the state machine calls `extend_turn_if_needed` and `pass_over_stalled`, which only move the end of
+//! the turn (`next_ask_at`). It then calls `advance` to learn whether that end has come.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -71,8 +72,8 @@ pub(crate) struct Forwarder {
     /// The node whose turn it is, as long as it may still begin the request. While it is set, no other node may be
     /// asked. It is cleared by that node's reply, or by `advance` at `next_ask_at`.
     may_begin: Option<NodeId>,
-    /// The end of the current turn without any extension, which is normally the end of the time to begin. `next_ask_at`
-    /// falls back to it when there is no reply left to wait for.
+    /// The end of the current turn without any extension: 400 ms in the example, even if the attempt is brief.
+    /// `next_ask_at` falls back to it when there is no reply left to wait for.
     min_turn_end: Now,
     /// Whether the candidate is a common node: a leader or an evaluator, which all nodes must choose alike.
     pub(crate) seeks_common_node: bool,
@@ -114,7 +115,7 @@ struct CandidateTurn {
 /// How a node has failed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ForwardingFailure {
-    /// The request has arrived too late to begin. After a stall of either node, it may only seem late.
+    /// The request has arrived too late to begin. If either node was paused for a moment, it may only seem late.
     Expired,
     /// The node has not got its votes, or its store was not ready in time.
     Unfinished,
@@ -158,9 +159,9 @@ impl Forwarder {
         let brief_time = if is_brief { timers.failover_delay(view) } else { None };
         self.brief = brief_time.map(|time| BriefAttempt { node: to, begin_until: now + time, check_at: now + time });
 
-        // `patience` is the node's time to begin, unless the attempt is brief. In a new turn it is just the forwarding
-        // timeout, so that a hung node blocks the other candidates no longer than that. If the node is asked again in a
-        // turn that was extended, it is known to be slow, and gets the extended length.
+        // `patience` is the length of the turn from now, and also the time to begin unless the attempt is brief.
+        // Usually it is the forwarding timeout, so that a hung node blocks the other candidates no longer than that. If
+        // the node is asked again in a turn that was extended, it is known to be slow, and gets the extended length.
         let turn = self.begin_or_continue_turn(to, &timers, now);
         // No write may begin after its client has given up, and a client is assumed to wait at least
         // `CLIENT_PATIENCE_MIN` (2 s). That caps the time to begin.
@@ -216,7 +217,8 @@ impl Forwarder {
 
     /// Drops any extension of the turn, because the current node has replied or its request has failed in transit.
     fn end_turn(&mut self, result: &Result<ReplicaReply, ReplicaError>) {
-        // No reply will come, so only the time to begin has to be waited out. That of a brief attempt ends earlier.
+        // After an error no reply will come, so only the time to begin has to be waited out. For a brief attempt, that
+        // ends before the turn would.
         if let Some(brief) = self.brief
             && result.is_err()
         {
@@ -265,7 +267,7 @@ impl Forwarder {
         // `check_at` starts at `begin_until`, and only moves later.
         assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
 
-        // True if the node is unhealthy in this view, and the next node would not need its vote.
+        // True if the view shows the node as slow or unable to vote, and the next node would not need its vote.
         if plan.passes_over(brief.node, self.votes, view) {
             reached("stalled nodes passed over");
             self.turn = None;
@@ -289,8 +291,7 @@ impl Forwarder {
         let Some(turn) = self.awaited_turn() else { return };
 
         // `probe` sends requests to the peers to measure their pace, for later calls to use. That costs messages and
-        // syncs, so it is skipped in the early wake-ups that only check whether the node of a brief attempt has
-        // stalled.
+        // syncs. A brief attempt causes frequent early wake-ups, from 50 ms on, which therefore skip it.
         let is_early = self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at);
         if !is_early {
             let peers = self.peers_to_compare(turn.node, plan, measure.view);
@@ -301,8 +302,9 @@ impl Forwarder {
         self.turn = Some(CandidateTurn { extended_length, ..turn });
 
         // The extension can shrink, if the peers have become quicker. Say the turn was to end at 900 ms, it is now 700
-        // ms, and the new end is 500 ms. `earliest` makes it end now, and not in the past, which the state machine
-        // would take for a stall of this node. An end that had passed before this call stays as it is.
+        // ms, and the new end is 500 ms. `earliest` makes it end at 700 ms. An end in the past would look like a late
+        // wake-up, after which the state machine waits a little longer. An end that had passed before this call is not
+        // moved to now, because that wake-up really is late.
         let turn_ends_at = self.min_turn_end.max(turn.began + extended_length);
         let earliest = now.min(self.next_ask_at);
         self.next_ask_at = turn_ends_at.max(earliest);
@@ -326,15 +328,15 @@ impl Forwarder {
         let is_needed = plan.needs(node, self.votes, view);
         let is_silent = view.is_silent(node);
 
-        // The node's vote is needed, but it does not even answer reads. It may have paused, so wait. But wait only
-        // briefly: if just the link from this node is broken, another replica can still get its vote.
+        // The node's vote is needed, but it does not even answer reads. It may have paused, so wait. But wait only 2 s:
+        // if just the link from this node is broken, another replica can still get its vote.
         if is_needed && is_silent {
             return CLIENT_PATIENCE_MIN;
         }
 
         // The next node would have to wait for this node's vote anyway (C22).
         if is_needed {
-            // `limit` turns a pace into a timeout, which is a multiple of that pace. `PACE_MAX` gives the longest one.
+            // `limit` turns a pace into a timeout, 16 times as long. `PACE_MAX` (1 s) gives the longest one.
             return AwaitedReply::Request.limit(PACE_MAX);
         }
 
@@ -356,6 +358,8 @@ impl Forwarder {
 
         reached("brief attempts repeated");
         self.brief = None;
+        // The node counts as not asked yet. It is the last in `asked`, because a later `ask` would have cleared
+        // `brief`.
         self.asked.pop();
         self.candidates.push(from);
         true
@@ -383,7 +387,7 @@ impl Forwarder {
     }
 
     /// Returns true if the current turn is over, and then notes that its node can no longer begin. Also schedules the
-    /// next `extend_turn_if_needed` and the next check for a stall, if they were due.
+    /// next `extend_turn_if_needed` and the next `pass_over_stalled`, if they were due.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         if let Some(turn) = &mut self.turn
             && now >= turn.compare_at
@@ -418,6 +422,8 @@ impl CandidateTurn {
         }
 
         match setback {
+            // The node has replied, so it is up, and has not tried yet. It is asked again for as long as its turn
+            // lasts.
             ForwardingFailure::Expired => {
                 if mutant("takes slow for silent") {
                     return false;

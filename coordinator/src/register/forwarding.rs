@@ -6,8 +6,8 @@
 //! 1. This node sends a write to n1, with a time limit within which n1 must begin it or refuse it.
 //! 2. n1 stays silent. This node waits out the limit, so that n1 cannot begin the write any more.
 //! 3. But n1 may have begun in time. So this node asks n2, and tells it of the earlier attempt (`note_attempt`).
-//! 4. n2 takes over, and looks for the write's id among the key's receipts. It carries out the write only if n1 has
-//!    not, so the write takes effect at most once (L3).
+//! 4. n2 takes over, and looks for the write's id among the key's *receipts*, its records of recent writes. It carries
+//!    out the write only if n1 has not, so the write takes effect at most once (L3).
 //!
 //! Usually the first candidate is the leader already, and its reply is the client's answer: `forward`, `ask_next`,
 //! `ask_to_lead` and `on_candidate_reply`. All else is for failures.
@@ -23,8 +23,17 @@
 //! the order of candidates (`leaders()`), and this node (`this`). Its `outcome` is what a failure tells the client:
 //! `NotApplied` until some node may have carried out the write, and `Unknown` from then on.
 //!
-//! `pause` waits briefly, and then plans the request afresh. `retry` does the same, but counts towards a limit, and
-//! waits longer each time.
+//! A candidate that does not succeed leads to one of these:
+//!
+//! | the candidate | may have written | what follows |
+//! |---|---|---|
+//! | evaluates the request and refuses it, as for a failed condition (`is_refusal`) | no | the client is told |
+//! | does not take the request: too late, `Busy`, `Moved`, not reachable | no | the next candidate |
+//! | gets too few votes (`Unavailable`, `TimedOut`) | as it reports | the next candidate |
+//! | stays silent | yes | the next candidate |
+//!
+//! Instead of going on to the next candidate, the request can *start over* from the first. `pause` does so after a
+//! short wait, with a new plan. `retry` does the same, but counts towards a limit, and waits longer each time.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -65,8 +74,9 @@ impl Register {
             candidates.retain(|node| *node != this);
         }
 
-        // Rare: if the other replicas have had a newer topology for a while, they refuse to follow this node. So this
-        // node goes last, after the partition's new replicas, which may lead in that topology.
+        // Rare: `is_behind` means that the other replicas have had a newer topology for a while, so they would not
+        // accept this node as the leader. It goes last, after the partition's new replicas, which may lead in that
+        // topology.
         if self.is_behind(now) {
             // In this node's topology, the new replicas take writes but serve no reads yet.
             for replica in &self.plan.write_only {
@@ -85,9 +95,11 @@ impl Register {
         self.ask_next(now, actions);
     }
 
-    /// Gives a late leader more time if the other replicas are no quicker. The driver calls this before each wake-up,
-    /// and before each [setback](ReplicaReply::may_have_timed_out). A setback is a reply which shows that the candidate
-    /// may have run out of time. `measure` holds the response times of the nodes.
+    /// Gives a late candidate more time if the other replicas are no quicker. `measure` holds the response times of the
+    /// nodes.
+    ///
+    /// The driver calls this before each wake-up, and before each reply which shows that the candidate
+    /// [may have run out of time](ReplicaReply::may_have_timed_out).
     pub fn compare(&mut self, measure: ReplicaTimings<'_>, now: Now) {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
             self.forwarder.extend_turn_if_needed(&self.request.key, &self.plan, measure, now);
@@ -102,8 +114,12 @@ impl Register {
             return false;
         }
 
-        // Say n1 has declined this request, and has since become the leader through another one. n2 has then failed for
-        // lack of votes. If n3 were asked next, it would depose n1 by taking over, and be deposed by n1's next request.
+        // Avoid two leaders that keep deposing each other:
+        //
+        // 1. n1 declines this request, and then becomes the leader through another one.
+        // 2. n2 is asked, and fails for lack of votes.
+        // 3. If n3 were asked next, it would depose n1 by taking over, and be deposed by n1's next request.
+        //
         // So start again at n1, unless a candidate may still begin the request.
         if forwarding.may_have_missed_leader && !self.forwarder.may_begin() {
             return true;
@@ -159,7 +175,7 @@ impl Register {
         // Start again from the first candidate, after a pause. `may_retry` limits how often, and requires that a
         // majority seems to be up.
         if self.should_start_over() && self.may_retry() {
-            // A candidate that has not replied may have carried out the request.
+            // Starting over forgets the candidates that have not replied, but they may have carried out the request.
             if !self.forwarder.waiting.is_empty() {
                 self.note_attempt(self.request.reached);
             }
@@ -176,7 +192,8 @@ impl Register {
 
         match self.forwarder.candidates.pop() {
             None => self.on_no_candidate(now, actions),
-            // This node leads the request itself, even if an earlier candidate is still carrying it out.
+            // Lead here. If an earlier candidate may have written, `attempted_after` makes this node look for its
+            // write.
             Some(candidate) if candidate == self.plan.this => self.lead(actions),
             Some(candidate) => self.ask_to_lead(candidate, now, actions),
         }
@@ -190,8 +207,9 @@ impl Register {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
-            // `reached` is a version counter that the key had before any attempt of this request. If there was an
-            // attempt, the candidate checks whether a version above it came from this request.
+            // `reached` is a version counter that the key had before any attempt of this request, say 40. If there was
+            // an attempt (`attempted_after` is set), its version is above 40, so the candidate needs the receipts from
+            // there on.
             reached: self.attempted_after.unwrap_or(self.request.reached),
             was_attempted: self.attempted_after.is_some(),
             remaining_ms,
@@ -202,7 +220,8 @@ impl Register {
         self.send(to, message, actions);
     }
 
-    /// Asks for a wake-up when the current candidate's time is over, or when its delay is to be checked.
+    /// Asks for a wake-up at the end of the current turn, or earlier if the forwarder has to check whether to extend or
+    /// shorten the turn (`compare_at`).
     fn wake_for_next(&self, actions: &mut RegisterActions) {
         self.wake_at(self.forwarder.next_ask_at.min(self.forwarder.compare_at()), actions);
     }
@@ -214,14 +233,14 @@ impl Register {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
 
-        // The partition has moved. After the shortest pause (0 extra ones), this node may know its new replicas.
+        // The partition has moved. Start over after the shortest pause, when this node may know its new replicas.
         if forwarding.moved_in.is_some() {
             return self.pause(now, 0, actions);
         }
 
         // The last failure tells only of one candidate, while an earlier one may have carried out the write. So the
-        // client gets this request's own `outcome` (L4). A failure that cannot carry an outcome is passed on only if
-        // that is `NotApplied`. Otherwise `fail` reports that too few replicas are available.
+        // client gets this request's own `outcome` (L4). A failure such as `Busy` has no field for it, and implies that
+        // nothing was written, so it is passed on only if that is true. Otherwise `fail` reports too few replicas.
         match forwarding.failure.take() {
             Some(Failure::Unavailable { required, acked, n, .. } | Failure::TimedOut { required, acked, n, .. }) => {
                 self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome }), actions);
@@ -274,8 +293,8 @@ impl Register {
         match result {
             Ok(ReplicaReply::Register(RegisterReply::Answered(Ok(answer)))) => {
                 if let RegisterAnswer::Written { write, .. } = &answer {
-                    // Tell this node's store that a majority has the version. Round 0 means that no leader has
-                    // confirmed it as the latest.
+                    // Tell this node's store that a majority has the version. `confirmed_in` would be the term of a
+                    // leader that has confirmed it as the latest, and `Round(0)` means that none has.
                     actions.push(RegisterAction::NoteVersion { dot: write.dot, confirmed_in: Round(0) });
                 }
                 self.answer(Ok(answer), actions);
@@ -296,7 +315,7 @@ impl Register {
                 let failure = self.unavailable(Outcome::NotApplied);
                 self.on_failure(from, failure, now, actions);
             }
-            // The candidate has refused the message or never got it, so it has done nothing.
+            // The candidate has not accepted the message, or never got it, so it has done nothing.
             Ok(_) | Err(ReplicaError::NotSent) => self.ask_next(now, actions),
             // The request was sent and no reply has come, so the candidate may have carried it out.
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => {
@@ -326,6 +345,7 @@ impl Register {
             }
             // The candidate is no longer a replica, and names those that it knows. They date from the epoch `since`.
             Failure::Moved(replicas) => {
+                // It is news if neither the plan nor an earlier reply had such a recent epoch.
                 let is_news =
                     replicas.since > self.plan.epoch && forwarding.moved_in.is_none_or(|known| replicas.since > known);
                 forwarding.moved_in = forwarding.moved_in.max(Some(replicas.since));

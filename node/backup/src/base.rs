@@ -3,8 +3,16 @@
 //! A restore needs the whole *chain*: the backup, its base, that one's base and so on. The new backup is a full one,
 //! and starts a new chain, if the requested base is unusable or if its chain should not grow further.
 //!
-//! For example, Monday's backup is a full one, Tuesday's builds on it, and Wednesday's on Tuesday's. If nothing changed
-//! on Wednesday, that backup has no rows of its own, and Thursday's builds directly on Tuesday's.
+//! A backup divides the keys into partitions of its own, each of which covers one or more of the cluster's. It stores
+//! no files for a partition that has not changed, and is then said to *share* it with its base. For example:
+//!
+//! ```text
+//! backup      changes   base      length of its chain
+//! Monday      all       none      1
+//! Tuesday     some      Monday    2
+//! Wednesday   none      Tuesday   2   shares all partitions, so it does not count
+//! Thursday    some      Tuesday   3   even if Wednesday's was requested
+//! ```
 //!
 //! Each stored backup is described by its `Manifest`, and `catalogue` lists the backups that are stored so far.
 //! `catalogue.chain(name)` returns the manifests of a chain, the newest first.
@@ -17,13 +25,14 @@ use crate::{BackupReader, CopyOptions, Error, Manifest, Since, Source, State, St
 /// Maximum length of a chain. Backups without changes do not count.
 const CHAIN_MAX: usize = 31;
 
-/// A new chain begins once the size of the data calls for this many times the chain's number of partitions. A backup
-/// splits its files into partitions of its own, and their number cannot change within a chain.
+/// The number of partitions suits the size of the data when a chain begins, and cannot change within the chain. A new
+/// chain begins once the data calls for this many times as many partitions.
 const GROWTH_MAX: u16 = 4;
 
 /// Returns the base, or `None` if the new backup must copy everything.
 ///
 /// `source` is the cluster, and `gaps` is what the new backup will lack because regions are unreachable.
+/// `options.since` is the base that the user has requested, or `None` for a full backup.
 pub(crate) async fn choose<S: Source>(
     source: &S,
     verifier: &mut Verifier,
@@ -50,8 +59,8 @@ pub(crate) async fn choose<S: Source>(
         return Ok(None);
     }
 
-    // A backup *shares* a partition that is the same as in its base, and stores no files for it. A backup that shares
-    // all its partitions is dropped from the chain. The first one that remains is the actual base.
+    // Leave out the backups that store no partition of their own, like Wednesday's. They add nothing to a restore. The
+    // newest one that remains is the actual base, which `base` reads together with the rest of the chain.
     let partitions = 0..manifest.partitions;
     let mut chain = catalogue.chain(&manifest.name)?;
     chain.retain(|backup| partitions.clone().any(|partition| !backup.shares_partition_with_base(partition)));
@@ -60,9 +69,9 @@ pub(crate) async fn choose<S: Source>(
 
     let Some(why) = why_chain_ends(manifest, chain_length, options) else { return Ok(Some(base)) };
 
-    // The chain should end. But if nothing has changed, the new backup will not count towards it, so the full backup
-    // can wait, even for a chain of exactly `CHAIN_MAX`. The survey finds that out: it fetches a digest of each
-    // partition from the cluster, to compare with that in the base.
+    // Rare: the chain should end. But if nothing has changed, the new backup does not lengthen it, so the full backup
+    // can wait, even for a chain of exactly `CHAIN_MAX`. To find that out, the *survey* fetches a digest of each
+    // partition from the cluster, which `is_unchanged` compares with the digest in the base.
     let survey = Survey::take(source, options, gaps).await?;
     let is_unchanged = partitions.clone().all(|partition| survey.is_unchanged(&base, partition));
     if is_unchanged && chain_length <= CHAIN_MAX {
@@ -99,9 +108,9 @@ async fn why_unusable(
         return Ok(Some("has different encryption settings".into()));
     }
 
-    // The verifier keeps a *ledger* of the data that it has found intact, and does not read that again. This makes it
-    // forget the part that has gone unchecked for longest. So each run rereads a little, and later damage is found in
-    // the end.
+    // The verifier keeps a *ledger* of the data that it has found intact, and normally does not read that again.
+    // `expire_share` makes it forget the 1/40 of the chain's data that has gone unchecked for longest (this has nothing
+    // to do with shared partitions). So each run rereads a little, and later damage is found in the end.
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
 
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;

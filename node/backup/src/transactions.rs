@@ -1,30 +1,36 @@
 //! Finds out whether any transaction has run while a backup copied the rows. If none has, the backup cannot contain
 //! half of one, even though it was not made from a snapshot (invariant B8 in `lib.rs`).
 //!
+//! A backup copies keys at different times. If a transfer from `a` to `b` commits in between, the backup can have the
+//! old `a` and the new `b`.
+//!
 //! A transaction stores an *intent*, its pending change, on the replicas of each of its keys. Each member has a *mark*,
-//! a number that changes whenever it stores an intent of a transaction that writes. The backup reads the `Marks` of all
-//! members before the copy (`begin`, `settle`) and after it (`end`), and compares them (`verdict`):
+//! a number that changes whenever it stores an intent of a transaction that writes. A member is *quiet* if it has no
+//! such intent at present, and coordinates no such transaction. The backup reads the `Marks` of all members before the
+//! copy (`begin`, `settle`) and after it (`end`), and compares them (`verdict`). Here are two possible results:
 //!
 //! ```text
 //!           n1   n2   n3
-//! before     5    8    2    and quiet: no member has such an intent, or coordinates such a transaction
+//! before     5    8    2    all are quiet
 //! after      5    8    -    Whole: n3 is silent, but every majority includes n1 or n2
 //! after      5    9    2    MaybeSplit: n2 has stored an intent
 //! ```
 //!
 //! # Why that is enough
 //!
-//! A transaction commits when a majority of replicas store that decision in one of its intents, the *primary*. The
-//! primary is removed last, after all other keys have their new values. Suppose that every majority includes a member
-//! that responds to both reads (`Marks::meets_majorities`). Then one such member stores each commit, at one of three
-//! times:
+//! A transaction commits when a majority of replicas store that decision in one of its intents, the *primary*. No key
+//! gets its new value before that. The primary is removed last, after all keys have their new values.
 //!
-//! - Before its first response. If the member was quiet, the primary was already removed, so the backup has all of the
-//!   transaction.
+//! Suppose that every majority includes a member that responds to both reads (`Marks::meets_majorities`). Then for each
+//! commit, one such member has stored it, at one of three times:
+//!
+//! - Before its first response. If the member was quiet then, the primary was already removed. So the transaction was
+//!   complete before the copy, and the backup has all of it.
 //! - Between its responses. Its mark has then changed, and the verdict is `MaybeSplit`.
-//! - After its last response. The transaction has changed no value during the copy, so the backup has none of it. At
-//!   most, the backup has copied the committed primary from a faster replica. The caller (`copy.rs`) looks for such
-//!   rows, and then reports `MaybeSplit` without asking for a verdict.
+//! - After its last response. The commit then reached its majority only after the copy, so the backup has none of the
+//!   transaction. The one exception is the primary's own key, which the backup may have read from a replica that stored
+//!   the commit earlier. The caller (`copy.rs`) looks for committed primaries among the copied rows, and reports
+//!   `MaybeSplit` by itself if it finds one.
 
 use std::time::Duration;
 
@@ -40,7 +46,7 @@ const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 /// How long a backup without a snapshot waits for transactions to end.
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The marks from before and after a copy. They are `None` while the cluster version has no transactions.
+/// The marks from before and after a copy. Each is `None` if the cluster version had no transactions at that time.
 ///
 /// Within `Marks::of_members`, a member that has not responded has no entry, and one that has never stored an intent
 /// has the mark `None`.
@@ -89,8 +95,8 @@ impl TransactionWitness {
 
     /// Whether the marks prove that each transaction is whole in the rows that were copied between them.
     ///
-    /// The caller asks only if `cluster_has_transactions`. So `before` is missing only if an upgrade enabled transactions during
-    /// the copy, and then nothing is proved.
+    /// The caller asks only if `cluster_has_transactions`. So `before` is missing only if an upgrade enabled
+    /// transactions during the copy, and then nothing is proved.
     pub(crate) fn verdict(&self) -> Transactions {
         if let Some(before) = &self.before
             && let Some(after) = &self.after
@@ -110,7 +116,8 @@ fn rules_out_transactions(before: &Marks, after: &Marks) -> bool {
         return is_every_member_unchanged(before, after);
     }
 
-    // A member that responded only once is ignored.
+    // A member that responded only once is ignored. That is safe, because `meets_majorities` counts only the members
+    // that responded both times (see `end`).
     let is_unchanged = |(member, mark)| before.of_members.get(member).is_none_or(|earlier| earlier == mark);
     after.meets_majorities && after.of_members.iter().all(is_unchanged)
 }

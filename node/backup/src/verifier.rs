@@ -6,9 +6,11 @@
 //! Reading all earlier backups in every run would cost too much. So the *ledger*, a file beside the backups, records
 //! what earlier runs have checked. With `Depth::Recent`:
 //!
-//! 1. The first run reads a whole file, and records a checksum for each *slice* of it, a range of bytes.
-//! 2. Each later run reads only the slices that the ledger says are *due*: those that have gone unchecked for longest,
-//!    about 1/40 of the data.
+//! 1. The first run reads a whole file, and records a checksum and the time for each *slice* of it. With 40 GiB in the
+//!    backup, a slice is 1 GiB, or the shorter rest of the file.
+//! 2. Before a later run builds on the backup, `base.rs` marks 1 GiB of slices as *due*: those that have gone unchecked
+//!    for longest. A slice also becomes due 30 days after its last check.
+//! 3. The verifier reads only the due slices, and records the time again.
 //!
 //! `Verifier::catalogue` comes first, and loads the ledger. `damage` then checks one backup, and `prune` uses it to
 //! remove old ones. `save_ledger` keeps the results for the next run.
@@ -37,7 +39,7 @@ pub enum Depth {
     /// The files must exist and have the right sizes.
     Sizes,
 
-    /// The files are read, unless they seem unchanged and an earlier run has recently found them intact.
+    /// Only what the ledger does not list as recently intact is read: new or changed backups, and due slices.
     Recent,
 
     /// All files are read, and compared with their checksums.
@@ -192,7 +194,7 @@ impl Verifier {
     /// Reads a backup's own files as far as the depth requires, and records in the ledger what is intact.
     async fn check_content(&mut self, manifest: &Manifest, depth: Depth) -> Result<Damage, Error> {
         let name = &manifest.name;
-        // A slice is as large as the part of the data that one run reads again, about 1/40.
+        // The size of a slice is 1/40 of the backup's data, which is as much as one run reads again.
         let slice_bytes = ledger::share_bytes(manifest);
         let now = Timestamp::now();
         // What must be read of the file at this position in the manifest: all of it, some slices, or nothing. The
@@ -202,7 +204,7 @@ impl Verifier {
             Depth::Sizes | Depth::Recent => self.ledger.due(name, position, slice_bytes, now),
         };
 
-        // In the ledger, the manifest comes after the files that it lists.
+        // The manifest is checked too. The ledger counts it as one more file, after those that it lists.
         let manifest_position = manifest.files.len();
         let is_manifest_due = !due_checks(manifest_position).is_empty();
 
@@ -236,6 +238,7 @@ impl Verifier {
                 // A manifest is one slice. It carries its own checksum, so the ledger gets a placeholder.
                 self.ledger.record_file(name, manifest_position, &[0], now);
             } else {
+                // The ledger has a copy of the manifest, which would hide the damage from later runs.
                 self.ledger.forget(name);
             }
         }
@@ -252,8 +255,9 @@ impl Verifier {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
 
-        // Check one more of the backups that stay in each iteration, newest first. A damaged one raises `keep`, so that
-        // one more backup stays, and is checked too. If nothing is expendable, no check is needed.
+        // Each iteration checks the newest unchecked backup among those that stay (`catalogue.kept`). A damaged one
+        // raises `keep`, so that one more backup stays, and is checked too. If nothing is expendable, no check is
+        // needed.
         let mut checked = BTreeSet::new();
         while !catalogue.expendable(keep, now).is_empty() {
             let mut kept = catalogue.kept(keep).into_iter().map(|manifest| &manifest.name);
@@ -293,17 +297,20 @@ fn warn_of_unreadable(catalogue: &StoredBackups) -> Vec<String> {
 
 /// Returns warnings that explain why backups stay although they are not among the last `keep`. Usually there are none.
 ///
-/// For example, `keep` is 2, and the cluster had a recovery between the backups 4 and 5. With the backups 1 to 5,
-/// `since_recovery` is 5, and `before_recovery` is 4 and 3. The last two are 5 and 4, so the warning is about 3.
+/// There are two reasons. With the backups 1 to 5 and `keep` = 2, the warning is about 3 in both of these cases:
+///
+/// - 5 has *gaps*: it lacks buckets or writes, because a region was unreachable. The last two backups without gaps stay
+///   too, which are 4 and 3. Likewise, the last one that is known to have only whole transactions stays.
+/// - The cluster had a *recovery* between 4 and 5: it gave up on lost nodes, whose data only earlier backups may still
+///   have. So each *period* between recoveries keeps two backups of its own. `since_recovery` is `[5]`, and
+///   `before_recovery` is `[4, 3]`.
 fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> {
-    // In a *recovery*, the cluster gives up on lost nodes and their data, which only earlier backups may still have. So
-    // each period between two recoveries keeps backups of its own. Periods and backups are ordered newest first.
+    // The backups that each period keeps. Periods and backups are ordered newest first.
     let mut periods = catalogue.kept_by_period(keep).into_iter();
     let since_recovery = periods.next().unwrap_or_default();
     let before_recovery: Vec<_> = periods.flatten().collect();
 
-    // A period keeps more than `keep` backups if the latest ones have a flaw: either *gaps*, which are missing buckets
-    // or writes, or possibly half of a transaction.
+    // The first reason. If the last `keep` backups have no gaps, any further one stays because of transactions.
     let has_gaps = since_recovery.iter().take(keep).any(|manifest| !manifest.gaps.is_empty());
     let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
 
@@ -312,7 +319,7 @@ fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> 
         warnings.push(format!("{} is kept as well, because later backups {flaw}", manifest.name));
     }
 
-    // With few backups since the recovery, some from before it are among the last `keep`, and need no explanation.
+    // The second reason. Skip the backups that are among the last `keep` anyway, like 4 in the example.
     let within_keep = keep.saturating_sub(since_recovery.len());
     if let Some(manifest) = before_recovery.get(within_keep) {
         warnings.push(format!(

@@ -1,30 +1,47 @@
 //! Decides which operations the search for a linearizable order tries next.
 //!
-//! A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
-//! *effect*. `write a` has no guard, and sets the state to a. `read a` requires the state a, and has no effect; such a
-//! step is a *witness* of a. A step is *open* from its begin to its end. A *certain* step must happen, and an
-//! *optional* one need not. An *endless* step is an optional one that got no response, and so stays open.
+//! A history is linearizable if each operation can take effect (*happen*) at one moment between its begin and its end,
+//! so that all responses are right. The search follows the history in time, and lets operations happen as late as
+//! possible:
 //!
-//! The search follows the history in time. Its *configuration* is the key's state, and the steps that have happened. It
-//! calls [`successors`] when it reaches the end of a step that has not happened yet, the *ending step*. That step must
-//! happen now, but other open steps may have to come before it. A *move* lets one open step with an effect happen.
+//! ```text
+//! moment     1   2   3   4   5   6
+//! write a    |-------------------|
+//! write b        |-----------|
+//! read b             |---|
+//! ```
 //!
-//! For example, `write a` and `write b` are open, and `read b` ends. The read needs the state b, so the search calls
-//! `successors`, gets the configuration after `write b`, and continues from there.
+//! At 4, `read b` ends and has not happened. It is the *ending step*: it must happen now, but others may have to come
+//! first. So the search calls [`successors`] with its *configuration*, which is the key's state and the operations that
+//! have happened. Each *move* lets one write happen, and gives a new configuration. After `write b`, the read can
+//! happen too, and the search goes on. After any move that is not enough, it calls `successors` again.
 //!
-//! Trying every move would take exponential time. These rules skip the moves that cannot lead to anything new (the
-//! search has a rule M5 too, which is not applied here):
+//! # Terms
 //!
-//! - M1: A witness happens as soon as the key has its state, because it changes nothing for the others.
+//! - A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
+//!   *effect*. `write a` has no guard (`Guard::Anything`). `read a` has the guard `Is(a)`, and no effect
+//!   (`Effect::Keep`).
+//! - A *witness* of a state is a step without an effect that accepts the state, like that read.
+//! - A step is *open* from its begin to its end. A *later* step has not begun yet. `Lookahead` answers questions about
+//!   later steps, from tables that were computed before the search.
+//! - A *certain* step must happen. An *optional* one, such as a write with an unknown outcome, need not. An *endless*
+//!   step is an optional one that got no response, and so stays open.
+//!
+//! # Rules
+//!
+//! Trying every move would take exponential time. These rules skip the moves that cannot lead to anything new. (M5 is
+//! applied in `search.rs`.)
+//!
+//! - M1: A witness happens as soon as the key has its state, because it changes nothing for the others
+//!   (`add_witnesses`).
 //! - M2: Of two steps that lead from here to the same state, only the one that ends first is tried, if the other can
-//!   take its place later.
-//! - M3: A write whose value no later step depends on gets no move of its own. It is hidden behind another write
-//!   (see `done_with_riders`).
-//! - M4: An optional step is tried only if some step's guard accepts its result. Otherwise it makes no difference.
-//! - M6: A move is dropped if it leaves a state that a certain step still requires, and to which no step leads back.
-//!
-//! Steps that have not begun yet are called *later* steps. `Lookahead` answers questions about them from tables that
-//! were computed before the search.
+//!   take its place later (`comes_first`).
+//! - M3: A write whose value no later step depends on gets no move of its own, unless the ending step needs it. It is
+//!   hidden behind another write, as `write a` can be behind `write b` (`done_with_riders`).
+//! - M4: An optional step is tried only if some step's guard accepts its result. Otherwise it makes no difference
+//!   (`is_result_accepted`).
+//! - M6: A move is dropped if it leaves a state that a certain step still requires, and to which no step leads back
+//!   (`is_dead_end`).
 
 use std::collections::BTreeMap;
 
@@ -71,7 +88,8 @@ struct WaitingStep<'a> {
     is_finished_write: bool,
 }
 
-/// Returns the configuration after each move that could lead to the ending step.
+/// Returns the configuration after each move that could lead to the ending step. A move is made by an endless step or
+/// by another open step with an effect, or it skips an optional ending step.
 pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<Configuration> {
     let moves = Moves::new(position, from);
     let mut successors = Vec::new();
@@ -93,7 +111,7 @@ pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<C
             continue;
         }
 
-        // A finished write that makes the move does not also ride along with it.
+        // A move hides the finished writes directly before its own step (M3). That step must not be among them.
         let not_riding = waiting.is_finished_write.then_some(waiting.index);
         if let Some(mut next) = moves.apply(waiting.step, not_riding) {
             next.done.insert(waiting.slot);
@@ -217,7 +235,7 @@ impl<'a> Moves<'a> {
             return false;
         }
 
-        // Equal steps are interchangeable.
+        // Equal steps are interchangeable, like the two `write a` above.
         if other.step.guard == step.guard && other.step.effect == step.effect {
             return true;
         }
@@ -238,8 +256,8 @@ impl<'a> Moves<'a> {
             return false;
         }
 
-        // M4: an optional step is tried if an open step can use its state. If only a later step can, it is put off
-        // until its own end, which is its last chance to happen.
+        // M4: an optional step is tried if an open step can use its state. If only a later step can (`is_seen_later`),
+        // it is put off until its own end, which is its last chance to happen.
         if !waiting.step.is_certain {
             let is_last_chance = waiting.index == ending_step;
             if is_last_chance && lookahead.is_seen_later(waiting.index, moment) {
@@ -287,7 +305,7 @@ impl<'a> Moves<'a> {
         let mut next = self.from.clone();
         next.done.insert(ending.slot);
 
-        // The step may have been the last way to a state that is required.
+        // M6: a certain step may require the state that only the skipped step could have written.
         if let Some(state) = ending.step.written_state()
             && self.is_dead_end(&next, state)
         {

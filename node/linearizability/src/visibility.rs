@@ -25,12 +25,21 @@
 //! ```
 //!
 //! `write "a"` is open from 1 to 8, so it could take effect in many places. But the only step that can see "a" begins
-//! at 2, so the write is *finished* from 2 on: no step that begins later needs it. The search can then put it and its
-//! read directly before `write "b"`, which hides "a" from all other steps, and need try no other position.
+//! at 2. No step that begins later needs the write, so from 2 on it is called *finished*, although it has not ended.
+//! The search can put it and its read directly before `write "b"`, which hides "a" from all other steps, and need try
+//! no other position.
 //!
-//! If a compare-and-set had replaced "a" by "c", it would be the write's *follower*, and would have to move with it.
-//! The write would then be finished only once the follower and the reads of "c" had begun too. A write, its follower,
-//! that step's follower and so on form a *chain*.
+//! If a compare-and-set had replaced "a" by "c", it would be the write's *follower*, and would have to move with it. A
+//! write, its follower, that step's follower and so on form a *chain*. The write is finished only once the whole chain
+//! and all reads of its values have begun. With these begins, the results for `write "a"` are:
+//!
+//! ```text
+//! step                        begins at
+//! write "a"                   1
+//! read -> "a"                 2
+//! compare-and-set "a" to "c"  4           the follower; `seen_until` is 4, because it is the last to see "a"
+//! read -> "c"                 6           `finished_from` is 6
+//! ```
 
 use std::collections::HashMap;
 
@@ -82,11 +91,13 @@ impl Visibility {
         let mut finished_from = 0;
         let mut current = write;
 
-        // `written_state` is the state after a step, if the step alone determines it. Otherwise it is `None`.
+        // `written_state` is the state after a step. It is `None` only if that depends on the state before, as for an
+        // addition whose sum is unknown. The loop usually ends at the `break`, at the last step of the chain.
         while let Some(state) = steps[current].written_state() {
             finished_from = self.seen_until[current].max(finished_from);
 
-            // If a step other than the follower can build on the value, the write is never finished.
+            // If a step with a guard, other than the follower, can replace the value, the search has to try both with
+            // and without that step. The write is then never finished, and keeps `Moment::MAX`.
             let follower = observers.follower(state, steps);
             if observers.can_be_replaced(&steps[current], state, follower) {
                 return;
@@ -127,14 +138,15 @@ struct Observers {
     overwrites: Vec<Overwrite>,
 }
 
-/// The steps that require one state and replace it.
+/// The steps that require one state and replace it: when they are open, and their indices in the list of steps.
 #[derive(Default)]
 struct Replacers {
     intervals: Intervals,
     indices: Vec<usize>,
 }
 
-/// The earliest end among the certain steps with an effect that begin at `begin` or later.
+/// An entry of the table for `overwritten_at`. Of the certain steps with an effect that begin at `begin` or later, the
+/// first to end does so at `earliest_end`. Any value from before `begin` is gone by then.
 struct Overwrite {
     begin: Moment,
     earliest_end: Moment,
@@ -202,7 +214,8 @@ impl Observers {
     fn can_be_replaced(&self, step: &Step, state: State, follower: Option<usize>) -> bool {
         let until = self.overwritten_at(step);
 
-        // If there is a follower, it is the only exact replacer.
+        // Steps that require exactly this state count only without a follower, because a follower is the only such
+        // step.
         if follower.is_none()
             && let Some(replacers) = self.exact_replacers.get(&state)
             && replacers.intervals.overlaps(step.begin, until)

@@ -2,15 +2,14 @@
 //! [`ForwardDecision`], which `forward.rs` carries out.
 //!
 //! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse. Its *turn*
-//! lasts until its reply or the end of that time, and only then is the next node asked. For example:
+//! lasts until its reply or the end of that time, and only then is the next *candidate* asked. For example:
 //!
 //! 1. This node asks replica A. Usually A succeeds, and that is all. Here it stays silent, and may have written.
-//! 2. It asks B, and *marks* that attempt as a retry, so that the replicas count both as one write (C17).
+//! 2. It asks B under the same write id, and *marks* that attempt as a retry. The replicas count both as one write.
 //! 3. If B succeeds, so does the client. If B and C decline, the outcome is unknown, because of A.
 //!
-//! So at most one node can still begin the write (`nodes.may_begin()`), but several may have begun it. The client is
-//! told that nothing was written only if none can have (C3). A success is held back while a node can still begin,
-//! because that node would replace what the client writes next (C12).
+//! So at most one node can still begin the write (`nodes.may_begin()`), but several may have begun it
+//! (`possibly_begun`). The client is told that nothing was written only if none can have (C3).
 //!
 //! A node that does not succeed can *decline* (it has not begun, and another node may do better), *reject* the write
 //! (for example for its condition, as every replica would) or *fail* (it has begun, but has not reached W).
@@ -30,25 +29,24 @@ use crate::timers::Timers;
 /// The maximum number of replicas that may have begun one write.
 const BEGUN_MAX: usize = 3;
 
-/// What every decision needs to know of its write.
+/// What every decision needs to know of its write. `steps` has its unanswered requests to other nodes.
 pub(super) struct ForwardContext<'a> {
     /// The key's replicas, the quorum, and this node's id (`this`).
     pub(super) plan: &'a Plan,
     pub(super) timers: &'a Timers,
     pub(super) steps: &'a OpenSteps,
     pub(super) fallbacks: &'a [NodeId],
-    /// Whether two nodes may both carry out the write.
+    /// Whether two nodes may both carry out the write. False for an increment without an `Idempotency-Key`.
     pub(super) is_repeatable: bool,
-    /// Whether only the later attempts are marked as retries. Replicas keep the record of a marked attempt for longer.
+    /// Whether only later attempts are marked as retries. False if the request is a retry already, or none is marked.
     pub(super) is_first_unmarked: bool,
-    /// Whether a further attempt can finish a blind write whose coordinator had no time left for the *second round*,
-    /// which replaces the versions that it lacked.
+    /// Whether a further attempt can finish a blind write that had no time left for its *second round*. In that round,
+    /// the coordinator writes again, to replace versions that only other replicas have reported.
     pub(super) retry_completes: bool,
-    /// Whether the write is an *extra line*: one of very many writes that a batch runs at once. Such a write fails as
-    /// busy rather than hold a large value in memory.
+    /// Whether the write is one of very many that a batch runs at once. A replica may refuse it to save memory.
     pub(super) is_extra: bool,
     pub(super) deadline: Now,
-    /// Until this time the client is certain to be waiting.
+    /// Until this time the client is certain to be waiting. A write that began later could replace its next one.
     pub(super) exclusive_until: Now,
     pub(super) now: Now,
 }
@@ -82,18 +80,19 @@ pub(super) struct ForwardAttempt {
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// The `candidates` (`push` makes a node the next one), the nodes that were `asked`, and in `waiting` those that
-    /// have not replied. `next_ask_at` is the end of the current turn or of a pause, and `wait_until` sets it.
+    /// Has the `candidates` (the *last* is asked next), all nodes that were `asked`, and in `waiting` those that have
+    /// not replied. `next_ask_at` is the end of the turn or of a pause. `wait_until` sets it, but never shortens a
+    /// turn.
     pub(super) nodes: Forwarder,
-    /// Nodes that get another turn, because the request reached them too late or before they knew that they are
-    /// replicas.
+    /// Nodes that got the request too late, or before they knew that they are replicas. They get a second turn after
+    /// the other candidates (`give_second_turns`), unlike a node that `nodes.ask_again` makes the very next one.
     to_ask_again: NodeList,
-    /// Nodes whose probe has ended without a reply. A probe is a read by which a sloppy write tests a candidate.
+    /// Nodes whose *probe* has ended without a reply. That is a read by which a slow sloppy write tests a candidate.
     pub(super) unreachable: NodeList,
     unmarked: UnmarkedAttempt,
-    /// The number of nodes that may have begun the write, and whose result will not be known.
+    /// How many attempts may have written, but are not in `waiting`: they have failed, or their reply is given up.
     in_doubt: usize,
-    /// The answer of the replica that has carried out the write, while it is held back.
+    /// A success that is held back, because another node can still begin the write (see `succeed`).
     written: Option<WriteAnswer>,
     /// A failure after which no other node is asked.
     final_failure: Option<Failure>,
@@ -102,7 +101,7 @@ pub(in crate::put) struct Forwarding {
     stall: Stall,
 }
 
-/// The state of the one attempt that is not marked as a retry.
+/// The state of the first attempt, if it is not marked as a retry. It matters only for `confirm_with_mark`.
 #[derive(Debug, Default)]
 #[allow(clippy::large_enum_variant, reason = "there is one per forwarded write")]
 enum UnmarkedAttempt {
@@ -114,8 +113,8 @@ enum UnmarkedAttempt {
     Unconfirmed(WriteAnswer),
 }
 
-/// Whether a node has declined for a reason that soon passes: its disk was too slow, or the bucket was fenced. If all
-/// nodes then decline, the write pauses and starts over, instead of failing.
+/// Whether a node has declined for a reason that soon passes: its disk was too slow, or the bucket was *fenced* (paused
+/// for a change of its mode). If all nodes then decline, the write pauses and starts over, instead of failing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::put) enum Stall {
     #[default]
@@ -158,8 +157,8 @@ impl Forwarding {
 
     /// Asks the next node or gives up, if the time for that has come.
     pub(super) fn on_wake(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
-        // A late wake-up means that this node was stopped or starved. The replica's reply may have arrived and still be
-        // unread, so a second attempt could be unnecessary. Wait a little longer.
+        // Rare: a late wake-up means that this node was stopped or starved. The reply may have arrived and still be
+        // unread, so wait a little longer before a second attempt.
         let slack = context.timers.retry_pause();
         if context.now >= self.nodes.next_ask_at + slack {
             self.nodes.wait_until(context.now + slack);
@@ -230,7 +229,7 @@ impl Forwarding {
                     // A first attempt can be *brief*: it has very little time, so that a hung node is left early. It
                     // may have failed only for that reason, so `requeue_if_brief` makes its node the next candidate.
                     Failure::Unavailable { .. } if self.nodes.requeue_if_brief(from) => {}
-                    // It has W votes, but a slow replica has left it no time for the second round (C22). Ask it again.
+                    // It has W votes, so only its second round (see `retry_completes`) is missing. Ask it again (C22).
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
                         self.nodes.candidates.push(from);
                     }
@@ -243,14 +242,14 @@ impl Forwarding {
         if self.written.is_some() { self.succeed() } else { self.continue_after_failure(context) }
     }
 
-    /// Holds back the success of the unmarked attempt, and asks its node again with the mark of a retry (C17):
+    /// Rare: holds back the success of the first attempt, and asks its node again with the mark of a retry (C17).
     ///
-    /// 1. This node asks A, and after a silence B.
-    /// 2. A succeeds, while B's attempt may be stored where no quorum sees it.
-    /// 3. The replicas soon forget the receipt of an unmarked attempt.
-    /// 4. B's attempt could then surface as a write of its own, and bring back a value that the client has replaced.
+    /// 1. This node asks A, and after a silence B. A succeeds, while B's attempt may be stored where no quorum sees it.
+    /// 2. The replicas have a *receipt* of A's attempt, by which they would recognise B's as the same write. But they
+    ///    soon forget the receipt of an unmarked attempt.
+    /// 3. B's attempt could then surface as a write of its own, and bring back a value that the client has replaced.
     ///
-    /// The mark makes the replicas keep the receipt.
+    /// The mark makes the replicas keep the receipt until all of them have seen it.
     fn confirm_with_mark(
         &mut self,
         node: NodeId,
@@ -269,8 +268,8 @@ impl Forwarding {
     }
 
     fn note_declined(&mut self, from: NodeId, reason: DeclineReason, context: &ForwardContext<'_>) {
-        // An extra line that is refused as busy is not offered to other nodes. Every replica would load the same large
-        // value only to refuse, and a fallback would then write without that value.
+        // A write of a large batch that is refused as busy is not offered to other nodes. Every replica would load the
+        // same large value only to refuse, and a fallback would then write without that value.
         let is_turned_away = context.is_extra && matches!(reason, DeclineReason::Reported(Failure::Busy));
         if is_turned_away && self.outcome() == Outcome::NotApplied {
             self.final_failure = Some(Failure::Busy);
@@ -279,8 +278,8 @@ impl Forwarding {
 
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
 
-        // If more time might have helped, `ask_again` makes the node the next candidate, provided that its attempt was
-        // brief, or that it evaluates the key's conditions and another replica would do no better.
+        // If the node has lacked time, `ask_again` makes it the next candidate in two cases: it was a first attempt
+        // with very little time, or all nodes must send the key's conditional writes there and its turn is not over.
         if let Some(setback) = reason.lack_of_time() {
             let is_asked_again = self.nodes.ask_again(from, setback, context.now);
             if is_asked_again {
@@ -320,7 +319,7 @@ impl Forwarding {
             return ForwardDecision::Wait;
         }
 
-        // The request came too late everywhere, probably after a stall of all nodes. Such a stall is soon over.
+        // Only `to_ask_again` is left. If the request came too late everywhere, a delay is the likely cause, so pause.
         if self.may_ask_again(context) {
             self.nodes.wait_until(context.now + context.timers.retry_pause());
             return ForwardDecision::WakeAt(self.nodes.next_ask_at);
@@ -332,8 +331,8 @@ impl Forwarding {
         self.give_up(context)
     }
 
-    /// Reports the success once no other replica can begin the write. Such a replica would replace what the client
-    /// writes next (C12).
+    /// Reports the success once no other node can begin the write, and until then waits for the end of its turn. If
+    /// that node began after the response, it would replace what the client writes next (C12).
     fn succeed(&mut self) -> ForwardDecision {
         if !self.nodes.may_begin()
             && let Some(answer) = self.written.take()
@@ -373,7 +372,7 @@ impl Forwarding {
         !self.to_ask_again.is_empty() && self.may_try_once_more(context)
     }
 
-    /// Makes the nodes in `to_ask_again` the next candidates. Candidates are taken from the end of their list.
+    /// Moves the nodes in `to_ask_again` to the end of `candidates`, so that they are asked next, in their order.
     fn give_second_turns(&mut self) {
         self.nodes.candidates.extend(self.to_ask_again.drain(..).rev());
     }
@@ -382,9 +381,8 @@ impl Forwarding {
     pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         let this = context.plan.this;
 
-        // The request may have reached every replica too late. If this node now coordinated as a fallback, it would use
-        // no replica, and could fail although they are alive. So each node in `to_ask_again` that was asked only once
-        // gets a second turn first.
+        // If this node now coordinated as a fallback, it would use no replica, and could fail although they are alive
+        // and only got the request too late. So those that were asked only once get their second turn first.
         let is_this_next = self.nodes.candidates.last() == Some(&this);
         if is_this_next {
             let times_asked = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count();
@@ -434,7 +432,7 @@ impl Forwarding {
             return None;
         }
 
-        // A probe travels on another connection than the write, so the write may still get through.
+        // Ask one anyway. A probe travels on another connection than the write, so the write may still get through.
         self.nodes.candidates.pop()
     }
 
@@ -443,7 +441,7 @@ impl Forwarding {
         !context.steps.awaits(node, ReplicaTask::Probe) && !self.unreachable.contains(&node)
     }
 
-    /// Whether a coordinator could get W votes. A replica is assumed to. A fallback gets votes only from fallbacks.
+    /// Whether a coordinator could get W acknowledgements. A replica is assumed to. A fallback uses only fallbacks.
     fn could_reach_w(&self, coordinator: NodeId, context: &ForwardContext<'_>) -> bool {
         if !context.fallbacks.contains(&coordinator) {
             return true;
@@ -485,7 +483,7 @@ impl Forwarding {
             return ForwardDecision::Answer(Err(rejection));
         }
 
-        // A bucket is fenced for a moment while its mode changes. Without the pause, every write would fail meanwhile.
+        // All nodes have declined. If the reason of one soon passes (`stall`), start over after a pause.
         let again_at = context.now + context.timers.retry_pause();
         let client_waits_until = context.exclusive_until.min(context.deadline);
         if self.stall != Stall::None && again_at < client_waits_until {

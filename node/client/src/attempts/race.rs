@@ -1,5 +1,7 @@
 //! Runs an attempt and, if it is late, races it against a *hedge*: a second attempt at another node or connection.
 //!
+//! Most attempts end in time, and have no hedge. Otherwise `run_with_hedge` runs both, and `race` picks the winner.
+//!
 //! Each result gets a `Verdict`. From worst to best, that is `Failure` (no response, or a node that cannot serve),
 //! `Rejection` (such as a failed condition) or `Success`. The better result wins. A success ends the race at once, but
 //! a rejection does not:
@@ -39,7 +41,7 @@ use crate::hedging::{GRACE_MIN, LateAttempt, RequestKind, Verdict};
 use crate::http::transport::{BodyMode, Transport};
 use crate::{Answer, Error, Lines, Request, Result};
 
-/// A late attempt that may not be hedged yet asks again this many times per hedge delay.
+/// If the budget allows no hedge yet, a late attempt checks it again this many times within each hedge delay.
 const ADMISSION_CHECKS_PER_DELAY: u32 = 4;
 
 /// The result of an attempt: the response, and the stream of its body if that has not been read.
@@ -83,14 +85,16 @@ struct Delays {
 }
 
 impl RetrySettings {
-    /// Returns the kind by which the request's latency is measured, or `None` if the request is not hedged.
+    /// Returns the kind of the request, or `None` if it is not hedged. Requests of one kind, such as the GETs of keys
+    /// in one bucket, share the latency measurements that tell when an attempt is late.
     pub(super) fn hedged_kind(&self, request: &Request) -> Option<RequestKind> {
         // `hedge_after` is the minimum delay before a hedge, or `None` if hedging is turned off.
         self.hedge_after?;
 
-        // With `Client::checking`, which sets `check_timeout`, the client first checks that a node is not cut off from
-        // its cluster. A hedge skips that check. That is safe only for a request on keys, which such a node would fail
-        // for lack of a quorum. A count needs a quorum too, but costs too much to run twice.
+        // With `Client::checking`, which sets `check_timeout`, the client checks that a node is not cut off from its
+        // cluster before it trusts its responses. A hedge skips that check. That is safe only for a request on keys,
+        // which such a node would fail for lack of a quorum. A count of keys is left out because it costs too much to
+        // run twice.
         let may_bypass_check = request.path.starts_with("/v1/kv/") && !request.path.contains("count=");
         if self.check_timeout.is_some() && !may_bypass_check {
             return None;
@@ -101,8 +105,8 @@ impl RetrySettings {
 }
 
 impl Attempts {
-    /// Makes an attempt at the current node. If it has a `hedged_kind` and is late, it is hedged. The winner becomes
-    /// the current node.
+    /// Makes an attempt at the current node, and hedges it if it has a `hedged_kind` and is late. Returns the response
+    /// of the winner, whose node becomes the current one. `exchange` sends one attempt, and waits for its response.
     pub(super) async fn race(
         &mut self,
         request: &Request,
@@ -130,12 +134,14 @@ impl Attempts {
         self.current = winner.node;
         self.nodes[winner.node].connection.clone_from(&winner.connection);
 
+        // The caller gets only the winner's response, so note it if the loser may have had an effect of its own.
         if let Some(loser) = loser
             && loser.may_have_written_more(&winner, request)
         {
             self.record_loser_in_doubt(&winner, &loser);
         }
 
+        // Add the latency to the measurements for this kind of request.
         if winner.response.is_ok() {
             self.client.shared.hedging.lock().record(kind, winner.ended - winner.began);
         }
@@ -183,9 +189,9 @@ impl Attempts {
 
         // 3. Run both attempts.
         //
-        // The header `Idempotency-Series` numbers the client's writes, so that the replicas can forget a write once the
-        // next one arrives. They must remember this one, to recognise its two attempts as one write, so the series ends
-        // here.
+        // The header `Idempotency-Series` numbers the client's writes, so that the replicas can forget write 7 once
+        // write 8 arrives. But a replica that is cut off may apply one of these attempts, and the other replicas the
+        // other. When it returns, they must still remember the write, to count the two as one. So the series ends here.
         if let Some(series) = self.series.lock().as_mut() {
             series.end();
         }
@@ -262,8 +268,8 @@ impl Attempts {
         let others = untried.filter(|&node| self.endpoint(node) != late.node);
 
         let best = others.min_by_key(|&node| {
-            // Prefer a node that never lost a race, or lost longest ago. Then prefer a member if the late node is a
-            // member, and an endpoint if it is an endpoint. A node of the other sort may be the late node under another
+            // Prefer a node that never lost a race (`None` sorts first), or lost longest ago. Then prefer a node of the
+            // same sort as the late one, member or endpoint. One of the other sort may be the late node under another
             // address.
             let may_be_late_node = is_member(node) != is_member(self.current);
             (hedging.lost_at(self.endpoint(node)), may_be_late_node)
@@ -272,8 +278,8 @@ impl Attempts {
         is_member(best).then_some(best)
     }
 
-    /// Returns how long to wait for the `other` attempt, once one has `finished`. `delay` is the time after which the
-    /// hedge was sent. The first rule that applies decides.
+    /// Returns the *grace period*: how long to wait for the `other` attempt, once one has `finished`. Either of them
+    /// can be the hedge. `delay` is the time after which the hedge was sent. The first rule that applies decides.
     fn grace_period(
         &self,
         request: &Request,
@@ -304,8 +310,8 @@ impl Attempts {
             return self.settings.attempt_timeout;
         }
 
-        // If the hedge has finished first, the other attempt gets at least twice as long as the hedge took, because the
-        // whole cluster may be slow.
+        // The usual case: at least `GRACE_MIN` (300 ms). If the hedge has finished first, the other attempt also gets
+        // at least twice as long as the hedge took, because the whole cluster may be slow.
         let hedge_took = if other.is_hedge { Duration::ZERO } else { finished.ended - finished.began };
         GRACE_MIN.max(delay).max(2 * hedge_took)
     }
@@ -318,7 +324,8 @@ impl Attempts {
         }
     }
 
-    /// Makes later requests avoid a node that has lost a race, both as an endpoint and as a member.
+    /// Makes later requests avoid a node that has lost a race. One address can be in `nodes` twice, as an endpoint and
+    /// as a member, and each sort has its own record of failures.
     fn record_race_lost(&self, loser: usize) {
         let now = Instant::now();
         let address = self.endpoint(loser);
@@ -394,11 +401,12 @@ impl FinishedAttempt {
         }
 
         match &self.response {
-            // Both attempts of a single write have the same status here, but a batch has a status for each line. So its
-            // two attempts can have applied different lines.
+            // The loser got a 2xx. For a single write, the winner has then succeeded too, and the two count as one
+            // write. But a batch gets a 2xx even if some lines fail, so its two attempts can have applied different
+            // lines.
             Ok((answer, _)) if answer.status.is_success() => self.statuses(request) != winner.statuses(request),
-            // After a failure, `infer_outcome(true)` works out whether this error leaves the outcome of a write
-            // unknown.
+            // The loser got an error. `infer_outcome(true)` works out whether that leaves the outcome of a write
+            // unknown: a 412 does not, but a timeout after the request was sent does.
             Ok((answer, _)) => answer.error().infer_outcome(true).maybe_applied(),
             Err(error) => error.clone().infer_outcome(true).maybe_applied(),
         }

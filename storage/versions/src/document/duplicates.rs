@@ -16,12 +16,18 @@
 //! - [`dots_of_seen_requests`] lets a write apply the rule.
 //! - [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 //!
-//! In the first part, `attempt` is always the one whose entries may go (n2's), and `duplicate` is the one that the
-//! `other` copy has seen (n1's).
+//! A merge applies the rule in both directions. In each, the names are those of this picture of step 3:
+//!
+//! ```text
+//! copy             has seen                    entries for `price`
+//! `side` (n2)      `attempt`                   3, from `attempt`: must go
+//! `other` (n1)     `duplicate`, Bob's write    4, from Bob; the 3 from `duplicate` is missing
+//! ```
 //!
 //! Each attempt takes two consecutive dots, say n1:7 and n1:8. Its *head*, the one entry that stands for the whole
 //! write, has n1:8, and so has its receipt. All its other entries have n1:7, which `fields_dot` computes from n1:8.
-//! `receipts.duplicates()` yields one slice of receipts for each request that has several attempts.
+//! `receipts.duplicates()` yields one slice of receipts for each request that has several attempts. Usually there is no
+//! such request, and nothing in this file has any effect.
 
 use rondo_simulation::{mutant, reached};
 
@@ -78,7 +84,7 @@ pub(super) fn drop_replaced(
     theirs: MergeSide<'_>,
     receipts: &mut Receipts,
 ) {
-    // A copy that has seen all writes of the other one has already been through this step.
+    // If one copy has seen all writes of the other, it has seen both attempts, and has applied the rule already.
     if own.context.covers(theirs.context) || theirs.context.covers(own.context) {
         return;
     }
@@ -140,11 +146,12 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
     unseen
 }
 
-/// Whether `duplicate` has written the counterpart of `entry`, and `side` no longer has it. `entry` is from `attempt`,
-/// and `side` is the copy that has seen `duplicate`.
+/// Whether `duplicate` has written the counterpart of `entry`, and it has been replaced. `entry` is from `attempt`.
+/// Here `side` is the copy that has seen `duplicate`, which the caller names `other`.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
-    // A missing counterpart was either replaced or never written. A receipt does not list the paths that its attempt
-    // has written, only the number of values. So the duplicate is taken to have written this value if it wrote at least
+    // A missing counterpart was either replaced or never written: a PUT writes only the values that its coordinator
+    // finds changed, which can differ between attempts. A receipt does not list the paths that its attempt has written,
+    // only the number of values (`extent`). So the duplicate is taken to have written this value if it wrote at least
     // as many. If it wrote 1 value and `attempt` wrote 3, the value stays.
     //
     // Kinds other than values, metadata and the TTL mark have no counterpart here. `drop_from` deals with objects and
@@ -184,6 +191,7 @@ impl UnseenAttempt<'_> {
             return false;
         }
 
+        // Two paths overlap if they are equal, or if one is inside the other.
         let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
         self.replaced.iter().any(|own| concurrent.replaced.iter().any(|theirs| overlap(own.path, theirs.path)))
     }
@@ -259,8 +267,8 @@ impl UnseenAttempt<'_> {
 
 /// The sum of the tallies at one path, with each request counted once.
 ///
-/// For each increment that is in two tallies, `voids` makes a temporary entry that subtracts it once. Every entry needs
-/// a dot, and these get `dot`.
+/// For each increment that is in two tallies, `voids` makes a temporary entry that subtracts it once. These entries get
+/// `dot` only because every entry needs one.
 fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> i128 {
     let voids = counter::voids(at_path, receipts, dot);
     let with_voids = Vec::from_iter(at_path.iter().copied().chain(voids.iter()));
@@ -287,7 +295,7 @@ impl Object {
     /// 3. Ann sends her ETag in `If-Match`, and would get a 412.
     pub(super) fn redundant_heads(&self, document: &Document, life: &Life) -> Vec<Dot> {
         let mut redundant = Vec::new();
-        // A summary has no fields, so it cannot show what a head adds.
+        // A *summary* is a copy of the document without its fields, so it cannot show what a head adds.
         if life.heads.len() < 2 || document.summarized.is_some() {
             return redundant;
         }
@@ -315,6 +323,9 @@ impl Object {
 }
 
 /// Whether the entry is a change that `head` includes and that none of the `others` does, not even by a duplicate.
+///
+/// Say `head` is that of Ann's PUT at n1, and `others` has that of her retry at n2. The `price` from n1 is not unique,
+/// because the retry has made the same change. A field that Eve wrote earlier at n1 alone is unique.
 fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &Receipts) -> bool {
     // Besides fields, the kinds from `TtlMark` to `Meta` are changes. They record a new TTL, a PUT of only some values,
     // the removal of a field, and the user's metadata.
@@ -341,7 +352,7 @@ fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &
     if entry.kind == Kind::Tally {
         return !head.are_earlier_requests_known(receipts, is_known);
     }
-    // What remains is an entry of a request with several attempts. If another head claims one of those attempts, it has
-    // the same change. Otherwise the entry is unique if it is a value.
+    // What remains is an entry of a request with several attempts. Only a value counts here, and not an object or a
+    // mark. It is unique unless another head claims one of those attempts, and so has the same change.
     entry.kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot))
 }

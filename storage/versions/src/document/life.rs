@@ -8,8 +8,9 @@
 //! Every write also leaves an entry about itself, a [head](super::head), which replaces the heads that its replica held
 //! of the present life. So most documents have one head and one life, and most of this file is for the others.
 //!
-//! A head has a *span* (when its life began, and when it expires) and, from cluster version 8 on, a *lineage* (the dots
-//! of that life's writes). Lives are not stored. Every read, write and merge derives them from the heads:
+//! A head has a *span*: when its life began (`born_us`) and when it expires (`expires_us`). From cluster version 8 on,
+//! it also has a *lineage*: the dots of the writes of that life, as far as its replica knew them. Lives are not stored.
+//! Every read, write and merge derives them from the heads:
 //!
 //! 1. At 10:00, Ann creates `{"a":1}` with a TTL of a minute. Her head spans 10:00 to 10:01.
 //! 2. At 10:05, Bob patches in `{"b":2}`. His head was written after her span, so there are two lives. Readers get only
@@ -35,15 +36,13 @@ use crate::{CausalContext, Dot};
 /// The last life of a key, and the heads of the lives before it.
 #[derive(Debug, Default)]
 pub(super) struct Life {
-    /// When the life began (`born_us`), the counter of the write that began it (`since`), and when it expires
-    /// (`expires_us`, 0 for never).
+    /// When the life began (`born_us`, and `since` as a dot counter), and when it expires (`expires_us`, 0 for never).
     pub(super) span: LifeSpan,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
-    /// Only for heads from before cluster version 8, which have no lineage. All writes from this dot counter on belong
-    /// to the life, in addition to `writes`. A dot counter is close to the time of its write in µs.
-    ///
-    /// This is `None` if `writes` alone decides, whereas `span.since` is set for every life.
+    /// Normally `None`. It is set for heads from before cluster version 8, which have no lineage: all writes from this
+    /// dot counter on then belong to the life, in addition to `writes`. A dot counter is close to the time of its write
+    /// in µs.
     pub(super) since: Option<u64>,
     /// The heads of the last life, and all heads of deletes.
     pub(super) heads: Vec<Head>,
@@ -69,7 +68,8 @@ impl Life {
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
         // A deletion uses `born_us` for something else: the last expiry that had passed when it was written, or 0. If a
-        // document expires at 10:01 and is deleted at 10:05, this is 10:01.
+        // document expires at 10:01 and is deleted at 10:05, this is 10:01. So despite its name, `deleted_us` is not
+        // the time of a delete. It shows that the life which expires at 10:01 has ended, although no new one follows.
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
 
         // Compatibility: if no head has a lineage, nodes of release 0.2 may hold the document too. This branch follows
@@ -94,8 +94,12 @@ impl Life {
         life
     }
 
-    /// Moves the heads of expired lives from `heads` to `self.ended`, oldest first. Then sets the span of the last
-    /// life, if any heads are left. `deleted_us` is the latest expiry that a delete is known to have followed, or 0.
+    /// Moves the heads of ended lives from `heads` to `self.ended`, oldest first. Then sets the span of the last life,
+    /// if any heads are left. `deleted_us` is the latest expiry that a delete is known to have followed, or 0.
+    ///
+    /// This does not look at the clock: a life has ended only if a write has followed its expiry. So the last life may
+    /// have expired too, which `at` deals with. In step 2 of the example at the top, the first pass moves Ann's head,
+    /// and the second finds that Bob's is the last life.
     fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
         // The oldest life comes first. Among heads with the same beginning, the one whose TTL was set last comes first.
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
@@ -135,8 +139,8 @@ impl Life {
             return;
         };
 
-        // An *orphan* is a head whose TTL a concurrent write has replaced (see `read_heads`). Its lineage must not
-        // bring expired writes into this life (D4):
+        // Rare: an *orphan* is a head whose TTL a concurrent write has replaced (see `read_heads`). It counts as a new
+        // document, so its lineage must not bring the writes of ended lives into this one (D4):
         // 1. Ann shortens the TTL, and the document expires.
         // 2. Bob patches the document at a replica that has missed that, so his lineage lists the old writes.
         // 3. If those counted as part of his life, readers would get the expired fields back.
@@ -192,7 +196,7 @@ impl Life {
         entry.kind.is_field() && self.has(entry)
     }
 
-    /// The part of an object's context that was written in this life.
+    /// The dots in `context`, the causal context of the key's row, that were written in this life.
     pub(super) fn writes_in(&self, context: &CausalContext) -> CausalContext {
         let mut writes = context.shared_with(&self.writes);
         if let Some(since) = self.since {
@@ -214,13 +218,15 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
     let heads_and_marks = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = heads_and_marks.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
 
-    // Each head records a time before which all replicas had seen every TTL that was set. The latest of them counts.
+    // `agreed_us` is a time before which all replicas are known to have seen every TTL that was set. A document that
+    // had expired by then cannot have been renewed in time elsewhere, so replicas may have reaped it.
     let lineages = heads.iter().filter_map(|head| head.lineage.as_ref());
     let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
 
     for head in &mut heads {
         // `ttl_mark` is the dot counter of the mark, and 0 if the head names none. A head that had expired by
-        // `agreed_us` is skipped too, because its mark may be missing only because a replica has reaped it.
+        // `agreed_us` is skipped too: its mark may have been reaped, so a missing mark does not show a concurrent
+        // write.
         if head.span.ttl_mark == 0 || head.span.has_ended(agreed_us) {
             continue;
         }
@@ -235,7 +241,11 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
     heads
 }
 
-/// The head that decides when the first life among these heads ends. The heads are sorted by the start of their span.
+/// The head that decides when the oldest life among these heads ends. The heads are sorted by the start of their span.
+///
+/// Take the spans 10:00 to 10:01 (Ann's) and 10:05 to 10:06 (Bob's). They do not overlap, so Ann's head decides. If
+/// there is also a renewal with 10:00 to 11:00, that decides instead of hers. It overlaps Bob's span, so the two then
+/// compete, and the TTL that was set last wins.
 fn deciding_head(heads: &[Head]) -> Option<&Head> {
     let (mut deciding, later_heads) = heads.split_first()?;
 
@@ -271,6 +281,7 @@ fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
     let continues_life = |later: &&Head| {
         // A head whose own span begins after the expiry has created a new document, and an orphan counts as that too.
         let creates_document = later.is_orphan || span.has_ended(later.span.born_us);
+        // True if `later` expires after `span` does, or never.
         let lasts_longer = !later.span.has_ended(span.expires_us);
         if creates_document || !lasts_longer {
             return false;

@@ -1,13 +1,24 @@
 //! Chooses and encodes *citations*: receipts that travel in a client's context token, from a read to the next write.
 //!
-//! A context names the versions that its client has seen by their dots, and a dot does not tell which request wrote it:
+//! A *receipt* is a row's record that it has applied a request: the request's id and the dot that it got. It lets a
+//! replica recognise a retry. But a client can read and replace a write whose receipt most replicas lack:
 //!
-//! 1. Ann PUTs `a`. Only n1 stores it, and her response is lost.
-//! 2. Bob reads `a` at n1, and PUTs `b` with that context. n2 and n3 store it.
-//! 3. Ann retries at n2, which has never seen her request, so `a` would replace `b`.
+//! 1. Ann PUTs `a`. Only n1 stores it, with its receipt, and her response is lost.
+//! 2. Bob reads `a` at n1, and PUTs `b` with that context. n2 and n3 store `b`.
+//! 3. Ann retries at n2. Bob's context has named the dot of `a`, but not the request. So n2 would apply her PUT as a
+//!    new one, and `a` would be back.
 //!
-//! Bob's context therefore *cites* the receipt of Ann's request. His write stores that receipt (`row/value.rs`), and n2
+//! Bob's context therefore *cites* the receipt of Ann's request. His write stores that receipt at n2 and n3, and n2
 //! recognises the retry.
+//!
+//! Citations make the token longer, so a response has only those that may be needed:
+//!
+//! | method | used if | cites |
+//! |---|---|---|
+//! | `citations` | a majority has the versions in the response | up to 8 retried requests |
+//! | `weak_citations` | a majority may lack them, as in step 2 | those, and up to 8 requests of the last minute |
+//!
+//! In the invariant, an *attempt* is one application of a request, and a *refusal* is a response such as a 412:
 //!
 //! - **V14** Every response cites the receipts of retried requests. If a read or a refusal reports versions that a
 //!   majority may lack, it also cites the row's latest receipts. A write with that context stores the cited receipts of
@@ -50,7 +61,10 @@ impl Citations {
 }
 
 impl Object {
-    /// Cites the latest retried requests of which an absent replica may hold another attempt.
+    /// Cites the latest retried requests whose receipts some replica may not have seen.
+    ///
+    /// That replica may have applied the same request under another dot. A merge needs both receipts to tell that a
+    /// write which has replaced one attempt replaces the other too.
     pub fn citations(&self) -> Citations {
         self.citable().citations()
     }
@@ -62,7 +76,7 @@ impl Object {
         let retried = receipts.citations();
 
         let is_recent = |at_us: u64| at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
-        // A client may retry for `CLIENT_WINDOW_US`. If no version is that recent, only the retried requests are cited.
+        // A retry is recognised for `CLIENT_WINDOW_US`, a minute. If all versions are older, no more is cited.
         if !self.siblings.iter().any(|version| is_recent(version.metadata.modified_us)) {
             return retried;
         }
@@ -73,8 +87,8 @@ impl Object {
 
     /// The receipts from which citations are chosen.
     fn citable(&self) -> Receipts {
-        // Documents and registers need no citations. A write to them first fetches the versions that its context names,
-        // and gets their receipts with them.
+        // Documents and registers (linearizable keys) need no citations. A write to them first fetches the versions
+        // that its context names, and gets their receipts with them.
         if self.is_document() || self.register().is_some() {
             return Receipts::default();
         }
@@ -83,8 +97,8 @@ impl Object {
 }
 
 impl Receipts {
-    /// The [citations](Object::citations) of a row with these receipts: the requests that were retried after
-    /// `settled_us`, the time up to which every replica has seen the retried requests.
+    /// The [citations](Object::citations) of a row with these receipts. `awaits_replica` holds for a receipt that is
+    /// marked as retried and is later than `settled_us`, the time up to which every replica has seen the receipts.
     pub(crate) fn citations(&self) -> Citations {
         if mutant("cites no retries") {
             return Citations::default();
@@ -92,7 +106,8 @@ impl Receipts {
         self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us))
     }
 
-    /// Cites the latest receipts that are needed, except those of attempts whose place another attempt has taken.
+    /// Cites the latest receipts for which `is_needed` holds. It skips a *superseded* one, whose version was dropped in
+    /// favour of another attempt of the same request, and not because a client has replaced it.
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
         let needed = self.iter().rev().filter(|receipt| is_needed(receipt) && !receipt.is_superseded);
         Citations::of(needed.take(CITED_MAX).copied())

@@ -15,28 +15,31 @@
 //! 2. Other clients write the key until the row forgets her receipt.
 //! 3. Ann retries, and her increment would count twice.
 //!
-//! A row knows up to which time it has forgotten receipts, its *horizon*. A retry says when its first attempt began,
-//! and is applied only if that was after the horizon.
-//!
-//! The write is a `Change`, whose `attempt` says whether it is a retry (`is_retry`) and the earliest time at which its
-//! first attempt can have begun (`since_us`). `WriteFacts` is what the node knows besides the row, such as the time.
-//!
-//! There are three checks. Each calls the one above it, and adds to it:
-//!
-//! | method | adds | entry point for |
-//! |---|---|---|
-//! | `find_receipt` | the lookup by id | the keys of a transaction |
-//! | `check_attempt` | the horizon, and the order of a batch's lines | registers |
-//! | `replay` | the response to a recognised retry | eventual buckets |
-//!
-//! Most writes are first attempts. They pass all checks without a receipt, are applied, and end in `record`.
+//! So a row records up to which time it has forgotten receipts, its *horizon*, say 12:00:10. A retry says when its
+//! first attempt began. If that was at 12:00:20, the missing receipt proves that it was not applied. If it was at
+//! 12:00:00, the retry is refused.
 //!
 //! A receipt normally stays until both its *retry window* has passed and it is *settled*, which means that every
 //! replica has seen it. The window is 60 s with an `Idempotency-Key`, and 5 s if a forwarding node has chosen the id. A
 //! busy key forgets receipts sooner, because their number is limited.
 //!
-//! `retry/content.rs` compares a request with a stored version, and `retry/progress.rs` has the few requests that are
-//! applied again in spite of their receipt.
+//! # The path of a write
+//!
+//! Most writes are first attempts. They `load` the receipts, pass one of these checks without finding their own, are
+//! applied, and end in `record`. Each check calls the one above it, and adds to it:
+//!
+//! | method | adds | entry point for |
+//! |---|---|---|
+//! | `find_receipt` | the lookup by id | the keys of a transaction |
+//! | `check_attempt` | the horizon, and the order of a batch's operations (*lines*) | registers |
+//! | `replay` | the response to a recognised retry | eventual buckets |
+//!
+//! The write is a `Change`, and `WriteFacts` is what the node knows besides the row, such as the time. `change.attempt`
+//! describes the attempt:
+//!
+//! - `is_retry`: the client or a forwarding node has sent the request before. `is_client_retry`: the client has.
+//! - `since_us`: for a retry, the earliest time at which its *first* attempt can have begun.
+//! - `asked_us`: for a register, when the first node began the client's *present* request.
 
 mod content;
 mod progress;
@@ -56,13 +59,11 @@ use crate::{Attempt, BatchProgress, Change, Dot, Metadata, Object, Receipt, Rece
 #[derive(Debug)]
 pub(super) struct RequestHistory {
     pub(super) receipts: Receipts,
-    /// Whether merging the row's old receipts into these is certain to change nothing, even after the write has added
-    /// its own. A replica that holds the old row can then skip that merge. This is only an optimisation: false is
-    /// always safe.
+    /// Whether the receipts after this write are certain to need nothing from those before it. A replica that has
+    /// exactly the old row can then skip merging the two lists. This is only an optimisation: false is always safe.
     pub(super) includes_old_receipts: bool,
     now_us: u64,
-    /// Every replica has seen the receipts from before this time, according to the stable context on this node. Such
-    /// receipts are *settled*.
+    /// Every replica has seen the receipts from before this time, as far as this node knows. They are *settled*.
     settled_us: u64,
     /// The dot counter up to which this node may have forgotten its own writes, as a fallback does once it has
     /// delivered them. 0 at a replica, and before cluster version 11.
@@ -89,7 +90,7 @@ impl RequestHistory {
     /// Decodes the row's receipts, and forgets those that are due. `change` is the write that follows, if it is known.
     fn load(change: Option<&Change>, row: &Object, facts: &WriteFacts<'_>) -> Self {
         let now_us = facts.now_us;
-        // `expired_us` is the time as of which the stable context was computed, by the slowest clock among the members.
+        // `stable` records what every replica has seen. `expired_us` is when that was found, by the slowest clock.
         let settled_us = facts.stable.expired_us;
 
         // Before cluster version 8, a register listed its past writes in its version instead.
@@ -103,16 +104,18 @@ impl RequestHistory {
         receipts.forget(now_us, settled_us);
         let has_forgotten_old = receipts.iter().count() < count_before;
 
-        // A client can number its requests in a *series*, and then sends them one at a time. So a request counts as
-        // *answered* once a later one has arrived. Only 4 receipts of answered requests stay. But 128 stay while this
-        // node keeps hints, because the absent replica may hold another attempt.
+        // A client can number its requests in a *series*, and then sends them one at a time. So request 8 shows that
+        // request 7 is *answered*, and will not be retried by that client. Only the last 4 answered requests keep their
+        // receipts. But 128 do while this node keeps hints, because the absent replica may hold another attempt.
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // This only decides on the optimisation `includes_old_receipts`. If both steps have forgotten something, a
-        // merge with the old row may still change the receipts. Suppose that `forget` has dropped request 8 of a
-        // series. Nothing here shows any more that request 7 is answered, so its receipt stays. The old row still has
-        // request 8, so a merge with it would drop the receipt of request 7.
+        // The next two lines only decide on the optimisation `includes_old_receipts`. It is off if both steps above
+        // have forgotten something, because a merge with the old row may then still change the receipts:
+        //
+        // 1. `forget` drops the receipt of request 8 of a series.
+        // 2. Nothing shows any more that request 7 is answered, so `forget_answered` keeps its receipt.
+        // 3. The old row still has request 8, so a merge with it would drop the receipt of request 7.
         let may_keep_answered = has_forgotten_old && has_forgotten_answered;
         let includes_old_receipts = row.has_receipts() && is_new_request && !may_keep_answered;
 
@@ -128,8 +131,8 @@ impl RequestHistory {
         let Some(id) = change.request_id() else { return Ok(None) };
         let Attempt { series, position, fingerprint, .. } = change.attempt;
 
-        // Only a line of a batch has a `position`. If the receipts show other positions for this key's lines, the
-        // client has sent a different batch under the same `Idempotency-Key`.
+        // Only a line (one operation) of a batch has a `position`. If the receipts show other positions for this key's
+        // lines, the client has sent a different batch under the same `Idempotency-Key`.
         if position.is_some_and(|line| self.receipts.has_other_order(line)) {
             return Err(Refusal::IdempotencyKeyReused);
         }
@@ -163,8 +166,8 @@ impl RequestHistory {
         }
 
         // The first attempt was applied before the bucket was *converted*: rewritten for another mode or N. The new row
-        // has *inherited* the request's id, but not its response. A renewal that is not marked as a retry goes ahead,
-        // because a script may send all its renewals with one `Idempotency-Key`.
+        // has *inherited* the request's id, but not its response. The exception (`may_renew_again`) is a TTL renewal
+        // that is not marked as a retry. It goes ahead, because a script may use one `Idempotency-Key` for all of them.
         if self.receipts.has_inherited(id) && !change.may_renew_again() {
             reached("retries from before a conversion");
             return Err(Refusal::OutcomeForgotten);
@@ -231,8 +234,9 @@ impl RequestHistory {
                 reached("overtaken lines");
 
                 // The line is refused either way, but `Overtaken` promises that it was never applied. That is certain
-                // only if the row has forgotten nothing since the first attempt began. A client's retry says when that
-                // was. Otherwise it is assumed to be at most one retry window before the batch's oldest receipt.
+                // only if the horizon is before the batch's first attempt. A client's retry says when that began.
+                // Otherwise it is assumed to be at most one retry window before `oldest_us`, the time of the batch's
+                // oldest receipt.
                 let since_us = if is_resent { since_us } else { oldest_us.saturating_sub(Receipt::window_us(id)) };
                 if self.receipts.may_lack_since(id, since_us) {
                     return Err(Refusal::OutcomeForgotten);
@@ -257,10 +261,10 @@ impl RequestHistory {
         // 2. The replicas reap the row, and its horizon goes with it.
         // 3. Ann retries, and `a` would be back.
         //
-        // A row is reaped only once every replica has seen its receipts and their retry windows (60 s or 5 s) have
-        // passed, so all reaped receipts are from before `reapable_us`. For requests with an `Idempotency-Key`
-        // (`is_chosen_by_client`), the store tracks which receipts it has really removed, and can often give an earlier
-        // time. That lets more retries go ahead.
+        // A row is reaped only once its receipts are settled and their retry windows (60 s or 5 s) have passed. So all
+        // reaped receipts are from before `reapable_us`, which serves as a second horizon. For requests with an
+        // `Idempotency-Key` (`is_chosen_by_client`), the store tracks which receipts it has really removed, and can
+        // often give an earlier time. That lets more retries go ahead.
         let window_start_us = self.now_us.saturating_sub(Receipt::window_us(id));
         let reapable_us = self.settled_us.min(window_start_us);
         let removed_until_us =
@@ -284,19 +288,20 @@ impl RequestHistory {
             return false;
         }
 
-        // Such a retry would have been applied after `asked_us`, and its receipt stays until every replica has seen it.
-        // So it can have gone in only two ways. If neither was possible, it would still be here.
+        // The receipt of such a retry would be later than `asked_us`, and marked as retried. That keeps it until every
+        // replica has seen it, however busy the key is. So it would still be here, unless one of these holds:
         //
-        // - `has_settled_since`: the row has forgotten it. `receipts.settled_us()` is stored in the row, and is the
-        //   time of its last *retried* receipt that every replica has seen.
-        // - `is_beyond_window`: its retry window has passed and the row was reaped. That needs `self.settled_us`, the
-        //   time up to which every replica has seen *all* receipts, to be past the window too.
+        // - `has_settled_since`: some retried receipt from after `asked_us` has become settled, so the row may have
+        //   forgotten it. `receipts.settled_us()` is stored in the row, and is the time of the last such receipt.
+        // - `is_beyond_window`: the row may have been reaped. That needs the retry window to be over, both now and as
+        //   of `self.settled_us`, the time up to which every replica has seen *all* receipts.
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
         if !has_settled_since && !is_beyond_window {
             return false;
         }
 
+        // The receipt can have gone. Decide as for a retry whose first attempt began at `asked_us`.
         self.may_have_forgotten(id, asked_us, facts)
     }
 
@@ -348,16 +353,18 @@ impl RequestHistory {
         self.receipts.add(receipt);
     }
 
-    /// Computes [`Receipt::knows_after`] for the attempt with this dot. The result is 0 at a replica.
+    /// Computes [`Receipt::knows_after`] for the attempt with this dot. The result is 0, except at a fallback.
     ///
-    /// It tells a merge how two attempts of one request by the same node are related:
+    /// If one node applies a request twice, it normally means the second attempt to replace the first, and a merge
+    /// keeps only the second receipt. But a fallback forgets the writes that it has delivered:
     ///
-    /// - If the earlier attempt's counter is above the result, the later one has knowingly replaced it.
-    /// - Otherwise they are *duplicates*: if a client has replaced one of them, the merge removes the other too.
+    /// 1. It applies Ann's PUT of `a` under the counter 7, delivers it, and forgets its writes up to the counter 9.
+    /// 2. Bob replaces `a` with `b` at the replicas.
+    /// 3. Ann's retry reaches the fallback, which applies it again. Its receipt gets `knows_after` = 9.
+    /// 4. 7 is not above 9, so a merge treats the two attempts as *duplicates*, made without knowing of each other. Bob
+    ///    has replaced one, so it removes the other too, and `b` stays.
     ///
-    /// A replica always knows its earlier attempts. But a fallback forgets its writes once it has delivered them. If it
-    /// has done so up to counter 9, it returns 9, and an attempt with counter 7 is a duplicate. The two rules below
-    /// lower the result if the fallback is known to have seen that attempt.
+    /// The two rules below lower the result if the fallback is known to have seen the earlier attempt.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {
@@ -416,9 +423,9 @@ impl RequestHistory {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
-        // This is a recognised retry, so only the receipts change. A document gets back those that `load` has
-        // forgotten. If two replicas have applied an increment, only its receipts show that one attempt must not count.
-        // A real write records that in the document before it forgets them, but a replay cannot.
+        // This is a recognised retry, so only the receipts change. In a document, undo the forgetting that `load` has
+        // done: if two replicas have applied an increment, only its receipts show that one attempt must not count. An
+        // edit copies that fact into the document before the receipts go, but this retry makes no edit.
         if row.is_document() {
             self.receipts = row.receipts();
         }
@@ -445,7 +452,8 @@ impl RequestHistory {
     }
 }
 
-/// Whether the write leaves at most its own receipt, and the row has none of its request.
+/// Whether the write leaves at most its own receipt, and the row has none of its request. This is a condition for the
+/// optimisation `includes_old_receipts`.
 ///
 /// `receipts` must be those from before `load` forgets any. A merge with the old row would bring back a forgotten
 /// receipt of the same request, as a duplicate of the new one.

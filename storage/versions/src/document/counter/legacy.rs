@@ -15,11 +15,8 @@
 //!    5 was *taken* from n2's run, which readers subtract too.
 //! 5. The receipt of n1 is no longer disputed, and `forget_receipts` removes it.
 //!
-//! Two rarer events also decide which receipts are void:
-//!
-//! - A *reset* is a write that sets or removes the counter. It records the increments that it has seen as taken.
-//! - In a *takeover*, which only release 0.2 made, an instance added the total of another instance's run to its own
-//!   tally. It left a receipt whose id is that of the run, so that two takeovers of one run count once, as above.
+//! A *reset* is a write that sets or removes the counter. It records the increments that it has seen as taken, too. If
+//! it has removed one attempt of a request, all other attempts are void.
 
 use rondo_simulation::mutant;
 
@@ -37,7 +34,7 @@ pub(super) const RECEIPTS_MAX: usize = 256;
 /// The higher limit that applies while receipts are recent, or while a replica misses writes and so may have carried
 /// out the same requests.
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
-/// A client retries a request within this time in µs, after two attempts that got no response.
+/// A receipt is *recent* for this time in µs, which allows for two attempts without a response and then a retry.
 const RECENT_US: u64 = 15_000_000;
 /// The most receipts that one increment removes for being over the limit.
 ///
@@ -54,7 +51,7 @@ pub(super) struct Receipt<'a> {
     amount: i64,
     /// The run whose tally still includes the amount. `None` if a reset has removed the increment.
     counted_in: Option<RunId>,
-    /// Whether readers subtract the amount from that tally, because the receipt is a duplicate or an invalid takeover.
+    /// Whether readers subtract the amount from that tally, because it must not count, as in step 3 at the top.
     is_void: bool,
     /// Whether any receipt with this id is void. The valid receipt must then stay, because without it the void one
     /// would become the first, and count.
@@ -63,6 +60,10 @@ pub(super) struct Receipt<'a> {
 
 impl<'a> Counter<'a> {
     /// Decodes the receipts of this counter, and decides which of them are void.
+    ///
+    /// Besides increments, a receipt can stand for a *takeover*, which only release 0.2 made: an instance added the
+    /// total of another instance's run to its own tally. That receipt has the id of the run. So if two instances have
+    /// taken over one run, the later receipt is void, just as for a retry.
     pub(super) fn read_receipts(&mut self, entries: impl Iterator<Item = Entry<'a>>) {
         // The receipts with one id are the attempts of one request. Sort them so that the first is the valid one, and
         // all later ones that are still in a tally are void:
@@ -73,7 +74,7 @@ impl<'a> Counter<'a> {
         let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
 
-        // The ids of the runs from which something was taken. A receipt with such an id is a takeover of that run.
+        // The ids of the runs from which something was taken. Only the receipt of a takeover can have such an id.
         let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
         for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
             // Normally the first attempt is valid. But if a reset has removed the run, every takeover of that run is
@@ -166,11 +167,15 @@ impl<'a> Draft<'a> {
         if is_key_used { Err(DocumentError::KeyReused) } else { Ok(false) }
     }
 
-    /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. The counter's
-    /// value stays the same.
+    /// Removes receipts of the *author*, the storage instance that makes the present increment. The counter's value
+    /// stays the same. Every increment calls this.
     ///
-    /// Every increment calls this. The *author* is the storage instance that makes the increment. `run` is its run that
-    /// the increment continues, or `None` if it begins a new one.
+    /// It removes two sorts of receipts, which `forget_receipts` would leave:
+    ///
+    /// - Void ones that are old and that every replica has seen (step 4 at the top).
+    /// - The oldest ones, however young, if the author has more than the limit.
+    ///
+    /// `run` is the author's run that the increment continues, or `None` if it begins a new one.
     pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<RunId>) {
         let author = self.author;
         let is_own = |receipt: &&Receipt<'_>| receipt.entry.dot.actor == author.dot.actor;
@@ -202,7 +207,8 @@ impl<'a> Draft<'a> {
         }
 
         // The void amounts are still in the tally, but their receipts are gone. Add them to the `total` that was taken
-        // from the run, so that readers keep subtracting them. `upto` stays, because no other increment is removed.
+        // from the run, so that readers keep subtracting them. In step 4, that total goes from 0 to 5. `upto`, the dot
+        // counter up to which resets have removed the run's increments, stays the same.
         if let Some(run) = run
             && void_amount != 0
         {
@@ -211,8 +217,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Removes the undisputed receipts that are old, and that every replica has seen. Unlike `shed_receipts`, it also
-    /// removes those of other instances.
+    /// The ordinary clean-up, on every write: removes the undisputed receipts that are old, and that every replica has
+    /// seen. Unlike `shed_receipts`, it also removes those of other instances.
     pub(super) fn forget_receipts(&mut self, counter: &Counter<'a>) {
         for receipt in &counter.receipts {
             if !receipt.is_disputed && self.author.may_forget(receipt) {

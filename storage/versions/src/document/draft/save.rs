@@ -16,9 +16,10 @@
 //! 2. `objects_to_restore` and `is_restored` find the unchanged values that must be written all the same.
 //! 3. `replace_all_but` removes the old entries, and `add_leaves` adds the new ones.
 //!
-//! Most saves meet no concurrent write, and step 2 finds nothing. The rest of the file is for the rare races. If the
-//! context does not tell what the client has done, `refuse_if_exact` refuses the save. That needs cluster version 8
-//! (`footing.is_exact`). Before it, the call returns `Ok`, and the code after it makes a best guess.
+//! Most saves meet no concurrent write, and step 2 finds nothing. The rest of the file is for rare races. In some of
+//! them, no result is certain to be right, and `refuse_if_exact` refuses the save as `ContextTooOld`. It does so only
+//! from cluster version 8 on (`footing.is_exact`). Before that it returns `Ok`, and the code after it makes a best
+//! guess.
 //!
 //! # The stored document
 //!
@@ -35,7 +36,18 @@
 //! - `current_at` gives the unexpired entries at a path that this write has not removed so far.
 //! - `author.has_seen` says whether the client's context covers a dot. `self.has_seen` also counts an entry as seen if
 //!   the client has seen another attempt of the same request.
-//! - `is_behind` says that the client has seen writes that have not arrived at this node.
+//! - `is_behind` says that the client has seen writes that have not arrived at this node. A field that is missing here
+//!   may then be either removed or still on its way.
+//!
+//! These similar tests ask about one path, and what is stored there before the write:
+//!
+//! | method | asks |
+//! |---|---|
+//! | `exists` | Is there an unexpired field at or below it? |
+//! | `has_seen_any` | Is there such a field that the client has seen? |
+//! | `has_lost_object` | Is a `Kind::Object` entry gone that the client has seen at exactly this path? |
+//! | `has_unseen_removal_mark` | Does a mark say that the object was removed after the client's read? |
+//! | `was_removed_since_read` | Do the last three, taken together, suggest that the object was removed? |
 
 use rondo_simulation::{mutant, reached};
 
@@ -78,16 +90,18 @@ impl<'a> Draft<'a> {
             self.refuse_if_exact()?;
         }
 
-        // Write the unchanged values of removed objects again. If the document has expired here, it may have been
-        // renewed elsewhere, and Bob may have patched it there. A value that Ann only sends back must not win against
-        // his, so it is then `Doubtful`, a kind of value that loses against any concurrent `Value`.
+        // Rare: write the unchanged values of removed objects again, like `jam` after Bob's delete.
+        //
+        // A document that has expired here may have been renewed and patched at another replica. A value that the
+        // client only sends back must not undo that patch. So it is then `Doubtful`, which loses against any concurrent
+        // `Value`.
         let restored_kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         let removed = self.objects_to_restore(&changed, &unchanged)?;
         for leaf in unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)) {
             written.push((leaf, restored_kind));
         }
 
-        // A number cannot replace increments that have not arrived here:
+        // Rare: a number cannot replace increments that have not arrived here.
         // 1. Ann reads 100 increments from a replica that is then cut off.
         // 2. Her PUT stores the 100 here as a plain number.
         // 3. Once the increments arrive, readers would get 200.
@@ -104,7 +118,7 @@ impl<'a> Draft<'a> {
 
         let is_partial = !unchanged.is_empty() && !written.is_empty();
         if self.footing.is_exact && is_partial {
-            // This mark lets a concurrent removal see that it would leave only the changed members of an object.
+            // If Bob concurrently deletes the document, only `tea` would survive. This mark lets a merge notice that.
             self.add(&[], Kind::PartialPut, &[]);
         }
         self.add_metadata();
@@ -113,6 +127,7 @@ impl<'a> Draft<'a> {
 
     /// Adds the entries for these leaves, and for the objects around them.
     fn add_leaves(&mut self, written: &[(&ShownNode<'_>, Kind)]) {
+        // `enclosing` gives the paths of all objects around the leaves. A leaf without a `value` is an empty object.
         let mut objects = path::enclosing(written.iter().map(|(leaf, _)| leaf.path));
         for (leaf, kind) in written {
             match &leaf.value {
@@ -128,14 +143,15 @@ impl<'a> Draft<'a> {
 
     /// Decides for each leaf of the body whether the client has changed it.
     fn divide_leaves<'n>(&self, sent: &[&'n ShownNode<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
-        // In a large document, several values share one hash. The stored values that the client has seen, and that are
-        // still intact, then help `compare` to tell what it has read.
+        // `compare` checks each leaf against its hash in the seen fields. But in a large document, several values share
+        // one hash. It then compares a leaf with the stored value instead, if that is *intact*: still what the client
+        // has read. If neither tells, the result is `Unknown`.
         let intact = shown::nodes_where(self.held, |entry| self.is_intact(entry));
         let changes = self.seen_fields.compare(sent, &intact);
         assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
 
-        // If the document is deleted or expired, or the client has seen nothing of it (as after a 404), a value counts
-        // as changed unless the seen fields show otherwise.
+        // The next two flags matter only for `Unknown`. Such a leaf is simply written if the document is deleted or
+        // expired, or if the client has seen nothing of it (as after a 404).
         let starts_anew = !self.is_alive || (self.seen_fields.has_no_hashes() && !self.has_seen_any(&[]));
         // A write that removes any field leaves a `FieldRemoved` mark, which does not say which field it was.
         let has_unseen_removal =
@@ -177,13 +193,14 @@ impl<'a> Draft<'a> {
         !has_grown
     }
 
-    /// Decides on a leaf for which the seen fields do not tell what the client has read. Returns the kind of entry to
-    /// write, or `None` to leave the field alone.
+    /// Rare: decides on a leaf for which the seen fields do not tell what the client has read. Returns the kind of
+    /// entry to write, or `None` to leave the field alone.
     fn decide_without_hash(
         &self,
         leaf: &ShownNode<'_>,
         has_unseen_removal: bool,
     ) -> Result<Option<Kind>, DocumentError> {
+        // `stored` is what readers get at this path now. The `false` says not to assume any members below it.
         let at_path = entries::at(self.held, leaf.path);
         let Some(stored) = shown::node(at_path, false, |entry| self.life.shows(entry)) else {
             // If no field has gone since the read, the client has added this one. But if Bob has removed some field, it
@@ -203,11 +220,12 @@ impl<'a> Draft<'a> {
         // Bob has set `jam` to 2, and Ann sends 1. If she has left the field alone, writing it undoes Bob's change. If
         // she has set it, not writing it loses hers.
         self.refuse_if_exact()?;
-        // The best guess leaves a counter alone, and writes any other value so that it loses against Bob's.
+        // The best guess leaves a counter alone, and writes any other value as `Doubtful`, which loses against Bob's.
         if self.is_counter(leaf.path) { Ok(None) } else { Ok(Some(Kind::Doubtful)) }
     }
 
-    /// The objects of which the client has changed a part, and that were removed after its read. They are sorted.
+    /// The sorted paths of the objects of which the client has changed a part, and that were removed after its read.
+    /// Usually there are none. `changed` has the paths of the changed leaves.
     fn objects_to_restore<'n>(
         &self,
         changed: &[&'n [u8]],
@@ -229,7 +247,8 @@ impl<'a> Draft<'a> {
         // 1. Ann reads the object from a replica that is then cut off.
         // 2. Bob changes one of its members there.
         // 3. Restoring Ann's unchanged members here would undo his change.
-        // That does not apply to a document that has expired here, because it must have arrived.
+        // That does not apply to a document that has expired here (it is in `life.ended`), because it must have
+        // arrived.
         let has_expired = !self.is_alive && !self.life.ended.is_empty();
         if self.is_behind && !has_expired {
             self.refuse_if_exact()?;
@@ -252,12 +271,12 @@ impl<'a> Draft<'a> {
 
     /// Whether a write that the client has not seen has removed the object, as far as this node can tell.
     ///
-    /// Any of three signs is enough:
+    /// Any of three signs is enough. They are tested in this order:
     ///
     /// - A mark says so.
     /// - The object's own entry, which the client has seen, is gone. That proves a removal too.
-    /// - Nothing is left that the client has seen in it. That is only a hint: others may have overwritten all its
-    ///   members.
+    /// - Nothing is left that the client has seen in it. That proves nothing, because others may have overwritten all
+    ///   its members. `is_restored` takes care to keep their values.
     fn was_removed_since_read(&self, object: &[u8]) -> bool {
         self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
     }
@@ -279,8 +298,8 @@ impl<'a> Draft<'a> {
 
     /// Whether a PUT that writes no value still counts as a change of the whole document.
     fn changes_without_a_value(&self, unchanged: &[&ShownNode<'_>]) -> bool {
-        // Ann sends back what she has read. That stores an expired document again, but it does not undo Bob's delete.
-        // Every write leaves a *head* entry, which shows whether it was a delete.
+        // Say Ann sends back exactly what she has read. If the document has expired since, she stores it again. If Bob
+        // has deleted it, it stays deleted. His write has left a *head*, an entry that shows whether it was a delete.
         let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
         let has_expired = !self.is_alive && !is_deleted;
         if has_expired {
@@ -292,17 +311,19 @@ impl<'a> Draft<'a> {
         unchanged.len() < self.seen_fields.values()
     }
 
-    /// Whether the client may have changed one member of an object and left another, neither of which has arrived here.
+    /// Whether this node is so far behind that the save could leave half of an object. Such a save is refused, because
+    /// restoring the other half could undo writes that have not arrived either.
     ///
     /// 1. Ann reads `{"count":1,"price":3}` from a replica that is then cut off, and changes `count`.
-    /// 2. Only `count` would be written, so readers here would get a count without a price (D5).
+    /// 2. Her save reaches this node, which has an older version of the document, with neither member.
+    /// 3. Only `count` would be written, so readers here would get a count without a price (D5).
     fn would_tear(&self, changed: &[&[u8]], unchanged: &[&ShownNode<'_>]) -> bool {
         let may_lack_members = self.is_behind && self.is_alive;
         if !may_lack_members {
             return false;
         }
 
-        // If the client has sent back unchanged all values that it has read, its changes only add members.
+        // `values()` counts the values that the client has read. If all come back unchanged, it has only added members.
         let has_only_added = unchanged.len() >= self.seen_fields.values();
         if has_only_added {
             return false;
@@ -338,11 +359,13 @@ impl<'a> Draft<'a> {
     /// 2. When she adds `milk`, `jam` is gone. Bob may have removed either the member or the whole object.
     /// 3. If he has removed the member, restoring the object would bring it back.
     fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&ShownNode<'_>]) -> bool {
-        // The count of 0 is reliable only if nothing was left out of the seen fields (`is_complete`).
+        // `object_entries` counts the object's own entries that the client has read. It is also 0 if the seen fields
+        // had no room for the count, which `is_complete` rules out.
         let had_no_entry = self.seen_fields.is_complete() && self.seen_fields.object_entries(object) == 0;
         if !had_no_entry || !self.exists(object) {
             return false;
         }
+        // The object still has some field, but one of its unchanged members is gone.
         unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !self.exists(leaf.path))
     }
 
@@ -360,7 +383,8 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// Whether any field is left at or below the path that the client has seen.
+    /// Whether an unexpired field is left at or below the path that the client has seen. A tally counts even if it has
+    /// grown since (`has_seen_part_of`).
     fn has_seen_any(&self, path: &[u8]) -> bool {
         self.fields_within(path).any(|entry| self.has_seen(entry) || self.has_seen_part_of(entry))
     }
@@ -402,6 +426,7 @@ impl<'a> Draft<'a> {
         if entry.kind == Kind::Meta {
             return EntryFate::Replaced;
         }
+        // The object is still in the body. Its members have their own entries, and are decided on separately.
         if field.kind == Kind::Object && entry.kind == Kind::Object {
             return EntryFate::Stays;
         }
@@ -410,7 +435,8 @@ impl<'a> Draft<'a> {
         if is_unchanged { self.fate_beside_unchanged(entry, field) } else { EntryFate::Replaced }
     }
 
-    /// Decides on a stored entry at the path of a field that the client has left unchanged.
+    /// Decides on a stored `entry` at the path of a `field` of the body that the client has left unchanged. Usually the
+    /// entry is that very value, and stays.
     ///
     /// Concurrent writes can leave several values at one path, of which readers get one. If Ann has read `"a"` and
     /// sends it back, `"a"` stays, and her save resolves the conflict against the concurrent `"b"`.
@@ -434,8 +460,8 @@ impl<'a> Draft<'a> {
             }
         }
 
-        // The entry has lost the conflict. A value inside an object stays stored and is only hidden, because removing
-        // it could tear the object (see `overrule`). Anything else is removed.
+        // The entry conflicts with what the client has sent back, like `"b"`. A value inside an object stays stored and
+        // is only hidden, because removing it could tear the object (see `overrule`). Anything else is removed.
         let is_member = entry.kind.is_value() && !entry.path.is_empty();
         if is_member && self.footing.is_exact { EntryFate::Overruled } else { EntryFate::Replaced }
     }

@@ -1,8 +1,9 @@
 //! Applies the requests of a multi-key transaction to one register, at that key's leader.
 //!
-//! A transaction first *prepares* each of its lines ([`prepare`]): the leader evaluates the line, but stores ("lays")
-//! the result as an *intent* beside the present value, which locks the key. The intent on the lowest key is the
-//! *primary*, and the others are *secondaries*. The coordinator then *resolves* them in steps ([`resolve`]):
+//! A transaction has one *line* for each key: a write, an addition, or a *check* that only tests a condition. Its
+//! coordinator first *prepares* each line ([`prepare`]): the leader evaluates it, but stores ("lays") the result as an
+//! *intent* beside the present value, which locks the key. The intent on the lowest key is the *primary*, and the
+//! others are *secondaries*. The coordinator then *resolves* them in steps ([`resolve`]):
 //!
 //! ```text
 //! step         primary                           secondary
@@ -12,10 +13,11 @@
 //! 4. Remove    no intent
 //! ```
 //!
-//! To give up after step 1, it sends `Abort` to the primary, and `Remove` to the secondaries. The transaction may then
-//! run again as a new *attempt*, under the same write id. It must not commit twice, so a prepare first looks for a
-//! *receipt*, the key's record of that id. A key keeps only its recent receipts. If it has none, but may have forgotten
-//! one, it is *in doubt*.
+//! To give up after step 1, it sends `Abort` to the primary, and `Remove` to the secondaries. If the coordinator fails,
+//! any node that meets an intent can abort the transaction, or finish it after step 2. So a step can arrive twice.
+//!
+//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. It must not commit
+//! twice, so a prepare first looks for a *receipt*, the record of that id which steps 2 and 3 leave in the key.
 //!
 //! Each request gets a `RegisterVerdict`: `Keep` the register as it is, or `Write` a next version. Every version gets a
 //! new dot, but clients know a value by its *name*, the dot under which it was first written. If `a` changes to `b`:
@@ -27,8 +29,9 @@
 //! apply      7     b       7
 //! ```
 //!
-//! The store chooses the dot only after the verdict, so a [`Completion`] fills in what depends on it. The invariants N1
-//! to N14 are listed in `coordinator/src/transaction.rs`.
+//! The store chooses the dot only after the verdict, so a next version has an `Origin` that says how to finish it.
+//! `Origin::Present` keeps the name, and holds the response. `Origin::Intent` holds a [`Completion`], which fills in
+//! what depends on the dot. The invariants N1 to N14 are listed in `coordinator/src/transaction.rs`.
 
 use std::sync::Arc;
 
@@ -53,8 +56,7 @@ pub(super) enum Completion {
     /// An intent that writes a value is applied, and the value gets its name only now: 7 in the example above, not 6. A
     /// client that has read `a` under the dot 6 would otherwise seem to have seen `b`.
     Write(Receipt),
-    /// The intent of a check or a renewal is applied. The version keeps its name, and the transaction leaves its
-    /// receipt.
+    /// The intent of a check or a TTL renewal is applied. The version keeps its name, and the key gets this receipt.
     Note(Receipt),
 }
 
@@ -81,7 +83,7 @@ impl Completion {
                 return RegisterOutcome::Intent(respond(serial));
             }
             Self::Write(receipt) => {
-                // The last entry of `past_writes` holds the version's name.
+                // The last entry of `past_writes` holds the version's name, and `sum`, the result if it is an addition.
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
                 Receipt { dot, sum: own.sum, ..receipt }
@@ -134,9 +136,11 @@ enum EarlierAttempts {
 
 /// Handles a prepare. Its purpose is one of these:
 ///
-/// - `Lay`, the usual one, lays the intent, and answers `Laid` or `LaidInDoubt`. `LayOrRefuse` is its older form.
+/// - `Lay`, the usual one, lays the intent. It answers `Laid`, or `LaidInDoubt` if the key may have forgotten the
+///   receipt of an earlier attempt. `LayOrRefuse` is its older form, for cluster version 9.
 /// - `Trial` only evaluates the line, and answers `Holds` if it would succeed.
-/// - `Recall` only asks whether an attempt has committed, and answers `New` if none has.
+/// - `Recall` only asks whether an attempt has committed. It answers `New` if none has, and fails if the key cannot
+///   tell.
 ///
 /// In each case, the answer is `Repeated` if an attempt has committed. `facts` has the time and the node's state.
 pub(super) fn prepare<'a>(
@@ -147,13 +151,13 @@ pub(super) fn prepare<'a>(
     let change = prepare.line.change().expect("invariant: a line is a write, an addition or a check");
     let is_recall = prepare.purpose == PreparePurpose::Recall;
 
-    // The intent is checked before the receipts. It may be that of an earlier attempt which has committed, and it
-    // leaves no receipt until it is applied.
+    // Usually the key has no intent. If it has one, the receipts cannot be trusted yet: it may be the secondary of an
+    // earlier attempt that has committed, and it leaves no receipt until it is applied.
     let own_serial = match current.intent() {
         None => None,
         // A recall writes nothing, so the intent of another transaction is not in its way.
         Some(other) if is_recall && other.receipt.id != change.metadata.write_id => None,
-        // The same prepare has arrived before, and gets its own intent back (N1).
+        // The same prepare has arrived before (`attempt` is a random number for each attempt). It gets its intent (N1).
         Some(own) if !is_recall && own.attempt == prepare.attempt && !own.is_committed() => Some(own.lock.serial),
         Some(other) => return Ok(locked(other)),
     };
@@ -187,9 +191,11 @@ fn earlier_attempts(
     let id = change.metadata.write_id;
 
     let mut may_have_forgotten = false;
-    // `find_receipt` and `check_attempt` look up the id like `receipts.of`, but can also refuse the request.
+    // `find_receipt` and `check_attempt` look up the id like `receipts.of`, but can also refuse the request, for
+    // example for a reused `Idempotency-Key`. `check_attempt` also refuses a retry whose receipt may be forgotten.
     let receipt = match prepare.purpose {
-        // The key only reports its doubt. The coordinator can go on if any other written key is certain.
+        // The key only reports its doubt. A commit leaves a receipt on every written key, so one key that is certain to
+        // have none lets the coordinator go on.
         PreparePurpose::Lay { .. } | PreparePurpose::Recall => {
             let receipt = history.find_receipt(change, facts)?;
             may_have_forgotten = !history.would_remember(change, facts);
@@ -204,7 +210,7 @@ fn earlier_attempts(
             }
             receipt
         }
-        // The coordinator relies on other keys to rule out a forgotten receipt.
+        // A secondary at cluster version 9, or a trial. The coordinator has other keys rule out a forgotten receipt.
         PreparePurpose::LayOrRefuse | PreparePurpose::Trial => history.receipts.of(id),
     };
 
@@ -298,8 +304,7 @@ fn evaluate_line<'a>(
     RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: None })
 }
 
-/// The register's version, or an empty one for a key that has none, so that it can carry an intent. When it is written
-/// again with `Origin::Present`, it keeps its name, and the origin holds the response.
+/// The register's version, or an empty one for a key that has none, so that it can carry an intent.
 fn present_version(current: &Object) -> Sibling {
     current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()))
 }
@@ -313,11 +318,12 @@ fn receipt_of(change: &Change, now_us: u64) -> Receipt {
     Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
 
-/// Commits, aborts, applies or removes an intent. `was_attempted` says that another leader may have carried out the
-/// same step.
+/// Commits, aborts, applies or removes the intent that `step.serial` names. The answer `Gone` means that the key has no
+/// such intent, or that its role does not allow the action.
 ///
-/// `Action::Recall` is for a transaction that is known to have committed, and only asks what it has written here.
-/// `step.request` is the transaction's write id. The answer `Gone` means that the key has no intent that fits the step.
+/// `step.request` is the transaction's write id. `was_attempted` says that the step was sent before and got no
+/// response, so a leader may have carried it out. Unlike the prepare of that name, `Action::Recall` is for a
+/// transaction that is known to have committed, and only asks what it has written here.
 pub(super) fn resolve(
     current: &Object,
     step: &IntentStep,
@@ -386,8 +392,8 @@ fn apply(
         }
     };
 
-    // A committed primary stays, so that the secondaries can look up the decision. `summary` drops its effect, which is
-    // applied now.
+    // A committed primary stays, so that a node that meets a secondary can look up the decision. `summary` copies the
+    // intent without its effect, which is applied now. For a secondary, this line removes the intent.
     version.metadata.intent = secondaries.map(|secondaries| {
         let lock = Lock { serial: intent.lock.serial, role: Role::Committed(secondaries.to_vec()) };
         Arc::new(Intent { lock, ..intent.summary() })
@@ -410,8 +416,8 @@ fn remove(present: &Sibling) -> RegisterVerdict<'static> {
 fn result_from_receipt(current: &Object, request: u64) -> RegisterVerdict<'static> {
     let Some(earlier) = current.receipts().of(request) else { return answer(IntentAnswer::Gone) };
 
-    // If the present version is no newer than the receipt, the response has its name. After a renewal, that name
-    // differs from the receipt's dot.
+    // A write responds with its receipt's dot. But a renewal keeps the name of the version that it renews. So if the
+    // present version was named no later than the receipt (`is_not_before`), the response has that name.
     let dot: Dot = match current.register() {
         Some(version) if earlier.is_not_before(version) => version.name(),
         _ => earlier.dot,
@@ -464,12 +470,13 @@ fn commit_without_primary(
         return Ok(answer(IntentAnswer::Gone));
     }
 
-    // There is no receipt, which usually means that the primary was aborted. But if another leader may have carried out
-    // this commit (`was_attempted`), its receipt may have gone in one of three ways.
+    // There is no receipt, which usually means that the primary was aborted. That is certain if the commit is sent for
+    // the first time. Otherwise (`was_attempted`) it may have been carried out, with a dot counter above the primary's,
+    // and its receipt may have gone in one of three ways.
     //
-    // The row has dropped a receipt that is later than the primary.
+    // The row has forgotten a receipt with such a counter.
     let may_be_forgotten = receipts.may_lack_after(step.request, step.serial.counter);
-    // The row was reaped. That is possible once the partition's stable context has passed the primary's counter.
+    // The key was deleted and reaped. That needs every replica to have seen (`stable.seen`) such a counter.
     let may_be_reaped = facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter;
     // The bucket has changed its mode.
     let has_new_generation = current.generation != step.serial.generation;

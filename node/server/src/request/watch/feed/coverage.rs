@@ -1,16 +1,17 @@
 //! Decides whether the change feed pages that some members have returned contain every acknowledged write of a bucket.
 //!
 //! Each replica records its changes on disk as *entries*, under *stamps* that are close to its wall clock. In one
-//! *round*, the feed's reader requests the next page of entries from each member, and then calls `Coverage::of`. The
-//! result decides whether the *id*, the stamp from which a client can resume, may advance.
+//! *round*, the feed's reader requests the next page of entries from each member, and then calls `Coverage::of`.
+//! Clients get an *id* with their events, a stamp after which they can resume. It may advance only if no write before
+//! it is missing, because a client that resumes would never get that write.
 //!
 //! A write is on W replicas of its partition, so any N − W + 1 of them include one that has it. That many must *vouch*
 //! for their pages. A replica vouches if it responds, still has all the requested entries, and is *trusted*, which
 //! means that it does not suspect that it has missed writes of the partition.
 //!
-//! In rare cases a replica has *copies*: rows with which it was filled from another replica, without their original
-//! stamps. Its ordinary pages leave them out. Reading their entries too costs as much as the partition holds, so the
-//! round is repeated with them only if the other replicas are too few.
+//! In rare cases a replica has *copies*: rows that it was refilled with, and whose original stamps it does not know.
+//! Reading their entries can mean reading the whole partition, so pages normally leave them out. If the other replicas
+//! are too few, the reader repeats the round, and asks for the copies too.
 //!
 //! Too few replicas can have three consequences, from mild to severe:
 //!
@@ -38,9 +39,9 @@ use super::super::Witnesses;
 
 /// The quorums with which the pages must overlap.
 pub(super) struct Quorums {
-    /// The *near* members, on which this node's reads depend. If the bucket reads and writes with `local-quorum`, they
-    /// are those of this site, and otherwise all. `near.writes_min` is the fewest of them that an acknowledged write is
-    /// on.
+    /// The *near* members, on which this node's reads depend. Usually these are all members. If the bucket reads and
+    /// writes with `local-quorum`, they are those of this site. `near.has(node)` tells whether a node is near, and
+    /// `near.writes_min` is the fewest near replicas that an acknowledged write is on.
     pub(super) near: Witnesses,
     /// The fewest replicas that an acknowledged write is on, in whichever site it was made. This is the W in N − W + 1.
     pub(super) writes_min: usize,
@@ -141,8 +142,9 @@ impl Coverage {
             // There is a gap if too few replicas are left even when all absent ones return, since those may still have
             // their entries.
             coverage.has_gap |= replicas.len() - counts.lost_entries < needed;
-            // A majority is needed even if W is so high that `needed` is lower. With N=3 and W=3, one replica has every
-            // acknowledged write, but a write that has failed can still be on the other two and must be reported.
+            // Besides `needed` that vouch, a majority must be trusted. That matters only for a high W. With N=3 and
+            // W=3, one replica has every acknowledged write. But a write that has failed can still be on the other two,
+            // where reads find it, so it must be reported.
             coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
             coverage.lacks_replica |= counts.responded < replicas.len();
 
@@ -157,8 +159,8 @@ impl Coverage {
                 continue;
             }
             // The copies can be skipped only if the replicas that vouch without them overlap with each write quorum,
-            // and also with each majority. Otherwise a write could be on a majority, while the replicas that were read
-            // have it only as a copy.
+            // and also with each majority. With N=3 that takes two for W=2, and also for W=3. Otherwise a write could
+            // be on a majority, while the replicas that were read have it only as a copy, which their pages leave out.
             let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
             let needs_copies = counts.vouching_without_copies < needed_without_copies;
             if needs_copies && pages.values().any(|page| has_copies(page, partition)) {
@@ -177,11 +179,12 @@ impl Coverage {
             return 0;
         }
 
-        // While a replica is absent, the id stays behind by the time that a write can take. Otherwise:
+        // While a replica is absent, the id stays behind by the time that a write can take. Otherwise, with A, B and C:
         //
-        // 1. Replica A stores a write under the stamp 100, and goes away. The reader's id reaches 102.
-        // 2. Replica B stores the same write under 105, and the write is acknowledged.
-        // 3. The client resumes after 102 while A is back and B is away, and finds neither entry.
+        // 1. A stores a write under the stamp 100, and goes away. B and C are read up to 102, which becomes the id.
+        // 2. B stores the same write under 105, and the write is acknowledged. C misses it.
+        // 3. The client resumes after 102, when A is back and B is away. A and C vouch, but A's entry is before the id,
+        //    and C has none. The id then passes 105, and the client never gets the write.
         if self.lacks_replica {
             return read_upto.saturating_sub(write_span_us);
         }
