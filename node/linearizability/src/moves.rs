@@ -20,7 +20,7 @@
 //!
 //! - A *step* is an operation, reduced to a *guard* (the states of the key in which its response is right) and an
 //!   *effect*. `write a` has no guard (`Guard::Anything`). `read a` has the guard `Is(a)`, and no effect
-//!   (`Effect::Keep`).
+//!   (`Effect::Keep`). `step.apply(state)` returns the next state, or `None` if the guard rejects `state`.
 //! - A *witness* of a state is a step without an effect that accepts the state, like that read.
 //! - A step is *open* from its begin to its end. A *later* step has not begun yet. `Lookahead` answers questions about
 //!   later steps, from tables that were computed before the search.
@@ -30,7 +30,7 @@
 //! # Rules
 //!
 //! Trying every move would take exponential time. These rules skip the moves that cannot lead to anything new. (M5 is
-//! applied in `search.rs`.)
+//! about visited configurations, and does not concern this file.)
 //!
 //! - M1: A witness happens as soon as the key has its state, because it changes nothing for the others
 //!   (`add_witnesses`).
@@ -84,16 +84,20 @@ struct WaitingStep<'a> {
     step: &'a Step,
 
     /// Whether it is a *finished write* (M3): a certain write without a guard, on whose value no later step can depend.
-    /// Such a write can *ride along* with another write, as `done_with_riders` explains.
+    /// It is still open: "finished" only means that all steps that could see its value have begun. Such a write can
+    /// *ride along* with another write, which means to happen directly before it, in the same move.
     is_finished_write: bool,
 }
 
-/// Returns the configuration after each move that could lead to the ending step. A move is made by an endless step or
-/// by another open step with an effect, or it skips an optional ending step.
+/// Returns the configuration after each move that could lead to the ending step.
+///
+/// A configuration has the key's `state`, the slots of the open steps that have happened (`done`), and the number of
+/// endless steps of each kind that have happened (`used_endless`).
 pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<Configuration> {
     let moves = Moves::new(position, from);
     let mut successors = Vec::new();
 
+    // The moves of steps that got no response. Such a step is never a finished write, hence the `None` for `apply`.
     for (kind, step) in moves.unused_endless_steps() {
         // M4: an optional step happens only if another step can use its state.
         if moves.is_result_accepted(step)
@@ -106,12 +110,14 @@ pub(crate) fn successors(position: &Position<'_>, from: &Configuration) -> Vec<C
         }
     }
 
+    // The main case: the moves of the other open steps.
     for waiting in &moves.waiting {
         if !moves.is_worth_trying(waiting) {
             continue;
         }
 
-        // A move hides the finished writes directly before its own step (M3). That step must not be among them.
+        // In a move, the finished writes happen directly before the move's own step (M3). If that step is a finished
+        // write itself, it must be left out of them.
         let not_riding = waiting.is_finished_write.then_some(waiting.index);
         if let Some(mut next) = moves.apply(waiting.step, not_riding) {
             next.done.insert(waiting.slot);
@@ -159,10 +165,9 @@ impl<'a> Moves<'a> {
     /// hides its value. Say `write a`, `read a` and `write b` are open, and no later step reads a. The single move
     /// `write b` then stands for the order `write a`, `read a`, `write b`. All three are done, and the state is b.
     ///
-    /// A write takes along its *chain*: the write itself, and the steps with an effect that must directly follow it in
-    /// every order. If only `write a` writes a, and only `compare-and-set a to c` replaces a, these two form a chain.
-    /// The witnesses of a and of c ride too. A write counts as finished only once all these steps have begun, and only
-    /// if no other step with a guard can replace a or c.
+    /// A rider can be more than one step. If only `write a` writes a, and only `compare-and-set a to c` replaces a, the
+    /// second must directly follow the first in every order. Such steps form a *chain*, which rides as a whole, with
+    /// the witnesses of a and of c. Usually a chain is just the write.
     fn done_with_riders(&self, not_riding: Option<usize>) -> Slots {
         let mut done = self.from.done.clone();
 
@@ -285,7 +290,8 @@ impl<'a> Moves<'a> {
         steps[index].written_state().is_some_and(|state| steps[ending_step].is_witness_of(state))
     }
 
-    /// Returns true if the state after this step is accepted by the guard of an open step that has not happened.
+    /// Returns true if the state after this step is accepted by the guard of an open step that has not happened. A step
+    /// without a guard does not count, because it does not need that state.
     fn is_result_accepted(&self, step: &Step) -> bool {
         let Some(state) = step.apply(self.from.state) else { return false };
 

@@ -16,15 +16,16 @@
 //! phase      reads ask   writes go to
 //! Old        a b         a b
 //! Filling    a b         a b c          c copies the bucket's rows
-//! Filled     a b c       a b c
-//! New        a b c       a b c
+//! Filled     a b c       a b c          writes still go to both the old and the new replicas
+//! New        a b c       a b c          the old replicas, as a set, no longer matter
 //! ```
 //!
 //! The bucket's *entry* in the topology is `{before: 2, after: 3}` meanwhile, and stays as `{3, 3}` afterwards. The
 //! default N is resized in the same way, and takes along the buckets that were created with it and have no entry.
 //!
-//! The topology's own `n` is not the N of any bucket. It is the length of the partitions' lists, which must be enough
-//! for every bucket. With lists of 5, a bucket with N=3 uses the first three nodes of each.
+//! The topology's own field `n`, called the *layout's N*, is the length of the partitions' lists. It must be enough for
+//! every bucket: with lists of 5, a bucket with N=3 uses the first three nodes of each. A resize lengthens the lists if
+//! it has to. Shortening them afterwards is a separate change, `Change::Replicas`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +55,8 @@ impl Replication {
         self.before != self.after
     }
 
-    /// The N of the replicas that reads ask in this phase, and the N of the other set of replicas.
+    /// The N of the replicas that reads ask in this phase, and the other N. For `{2, 3}`, that is (2, 3) before
+    /// `Filled`, and (3, 2) from then on.
     pub fn in_phase(self, phase: Phase) -> (ReplicationFactor, ReplicationFactor) {
         if phase < Phase::Filled { (self.before, self.after) } else { (self.after, self.before) }
     }
@@ -134,7 +136,8 @@ impl Topology {
         self.resizes.buckets.iter().map(|(name, replication)| (name.as_str(), *replication))
     }
 
-    /// How many replicas have all of a bucket's writes: the old N until every partition has moved, then the new one.
+    /// The N whose replicas have all writes of the bucket with the entry `n`: the old N until every partition has
+    /// moved, and then the new one.
     pub fn n_with_all_writes(&self, n: Replication) -> ReplicationFactor {
         if self.resizes.pending.is_empty() { n.after } else { n.before }
     }
@@ -169,10 +172,11 @@ impl Topology {
 
     /// The number of members that must remain when a dead member is removed.
     ///
-    /// This is the layout's N, unless a resize is lowering the greatest N, and then it is the new N.
+    /// This is the layout's N, `self.n`. But if a resize is lowering the N of the buckets that use the whole lists, it
+    /// is their new N.
     ///
-    /// Say that one of 3 members is dead, and N goes from 3 to 2. With the old N, the removal would be refused until
-    /// the resize ends, but the resize cannot end while a replica is dead.
+    /// Say that one of 3 members is dead, and N goes from 3 to 2. If 3 members had to remain, the removal would be
+    /// refused until the resize ends. But the resize cannot end while a replica is dead.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
         // The entries that need the whole length of the lists, before or after their resize. In the example, that is
         // `{before: 3, after: 2}`, which gives 2. Without such an entry, the length stays.
@@ -205,8 +209,9 @@ impl Topology {
     /// Say a bucket was created with N=2, was resized to 3, and is now to have 5. `requested` is `{2, 5}`, the present
     /// entry is `{3, 3}`, and the result is `{3, 5}`.
     fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &TopologyFacts) -> Option<Replication> {
-        // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own. If
-        // it has no entry yet, it is leaving the default now, and the N in force is still that of the default.
+        // Find the N in force. The special case is a bucket that has followed the default N, and has just been given an
+        // N of its own. Only that puts it into `facts.factors`. Until it has an entry, the default's entry applies to
+        // it.
         let leaves_default = facts.began_with_default.contains(bucket) && self.own_resize_entry(bucket).is_none();
         let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
         let n_in_force = self.replication(bucket, first).after;

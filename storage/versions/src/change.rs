@@ -73,8 +73,8 @@ pub struct Change {
 
 /// One attempt of a request. It travels with a forwarded write.
 ///
-/// Most fields serve to recognise retries. The exceptions are `is_extra`, `is_restore` and `guards_ttl`, which are
-/// options of the write. The default is an ordinary first attempt.
+/// The default is an ordinary first attempt. `is_extra`, `is_restore` and `guards_ttl` are options of the write, and
+/// all other fields serve to recognise retries.
 #[derive(Clone, Debug, Default)]
 pub struct Attempt {
     /// Whether this is a retry, so that an earlier attempt may have been applied. Only from cluster version 8 on.
@@ -82,29 +82,29 @@ pub struct Attempt {
     /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
     pub is_client_retry: bool,
     /// The earliest time at which the first attempt can have begun, in µs since 1970, by the slowest clock among the
-    /// members.
+    /// members. A register (a linearizable key) also has `asked_us`.
     ///
     /// Say this is 10:05, and the row has no receipt of the request. If the row has dropped only receipts from before
     /// 10:00, it has never applied the request. If it has dropped one from 10:07, it cannot tell.
     pub since_us: u64,
-    /// The request's place in a series of writes that its client sends one at a time. It tells the replica that the
-    /// earlier ones will not be retried. Only from cluster version 8 on.
+    /// The request's place in a series of writes that its client sends one at a time. Request 8 tells the replica that
+    /// the requests up to 7 will not be retried. Only from cluster version 8 on.
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context: receipts of the writes that it has seen.
     /// If Bob reads Ann's write and replaces it, his write carries her receipt, so that a late retry of hers does not
     /// bring her value back. Only from cluster version 8 on.
     pub citations: Bytes,
-    /// Set when a key is rewritten because its bucket's mode or N changes: the key's latest requests with an
-    /// `Idempotency-Key`, so that their retries are still recognised afterwards.
+    /// Rare: set when a key is rewritten because its bucket's mode or N changes. It encodes the key's latest requests
+    /// with an `Idempotency-Key`, so that their retries are still recognised afterwards.
     pub inherited: Bytes,
     /// A hash of the request's `Idempotency-Key` and content, which tells a retry from another request with the same
     /// id. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
     pub position: Option<LinePosition>,
-    /// Whether a batch runs this line beyond its usual concurrency, on the assumption that the value is small. If a
-    /// node would have to hold a large value for it, the line is refused as busy, and the batch sends it again as an
-    /// ordinary request. Only from cluster version 9 on.
+    /// Whether this is a line (one operation) of a batch that runs beyond the batch's usual concurrency. That is
+    /// allowed only for small values. If a node would need memory for a large one, it refuses the line as busy, and the
+    /// batch sends the line again without this flag. Only from cluster version 9 on.
     pub is_extra: bool,
     /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high.
     /// Only from cluster version 11 on.
@@ -122,25 +122,28 @@ pub struct Attempt {
 
 /// What the coordinator has found out before it asks its store to write.
 ///
-/// Most writes read no other replica first, and have the default. A conditional write does, and so does a retry that
-/// has to look for the receipt of an earlier attempt.
+/// Most writes read no other replica first. A conditional write does, and so does a retry that has to look for the
+/// receipt of an earlier attempt. With N=3:
+///
+/// | the write | `learnt` | `is_weak` |
+/// |---|---|---|
+/// | has W=2, and has read nothing (the usual case) | `None` | false |
+/// | has W=1, and has read nothing | `None` | true |
+/// | is a retry that has read a majority, with any W | `Some` | false |
 #[derive(Clone, Debug, Default)]
 pub struct ReadFindings {
     /// The merge of what other replicas hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the write does not need a majority at all, as with W=1. It then goes on without having read one, and may
+    /// Whether the write's W is less than a strict majority, and it goes on without having read a majority. It may then
     /// miss the receipt of an earlier attempt.
-    ///
-    /// False does not mean that a majority was read: an ordinary first attempt with W=2 reads nothing.
-    /// `Change::knows_quorum` tells that.
     pub is_weak: bool,
     /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
-    /// Whether the store must decide with what was learnt. Otherwise it can refuse with the error `Behind`, which asks
-    /// the coordinator to read more from the other replicas.
+    /// Whether the coordinator will read no more, so that the store must decide with `learnt`. If false, the store can
+    /// refuse with the error `Behind`. The coordinator then reads the other replicas, and calls again with true.
     pub is_final: bool,
-    /// Set if a blind write is written again under a later dot, to replace versions that another replica has reported.
-    /// It is the dot that the write got the first time.
+    /// Rare: the dot that a blind write got the first time, if this is its second round. A second round is needed if
+    /// another replica has acknowledged the write, but has reported a version that the write failed to replace.
     pub first_round: Option<Dot>,
 }
 
@@ -196,14 +199,13 @@ impl Change {
         if self.value.is_some() { self.ttl } else { None }
     }
 
-    /// Whether the store has all that a quorum of the replicas held when the attempt began. A majority of only one site
-    /// does not count.
+    /// Like `has_read_replicas`, but false if the read reached a majority of only one site. If true, the store has all
+    /// that a quorum of the replicas held when the attempt began.
     pub(crate) fn knows_quorum(&self) -> bool {
         self.has_read_replicas() && !self.findings.is_local
     }
 
-    /// Whether the coordinator has read the write's quorum first, as a conditional write always does. Unlike
-    /// `knows_quorum`, this also counts the majority of one site.
+    /// Whether the coordinator has read the write's quorum first. A conditional write always has.
     pub(crate) fn has_read_replicas(&self) -> bool {
         self.condition.is_some() || self.findings.learnt.is_some()
     }
@@ -236,9 +238,9 @@ pub struct Updated {
     /// Whether the request had been applied already, so that this repeats the response to that attempt. The store
     /// cannot tell whether the client or a forwarding node has made that attempt.
     pub is_replayed: bool,
-    /// An optimisation: the digest of the row that the write has replaced. A replica that holds exactly that row can
-    /// take the new receipts without comparing them with its own. The store sets this only if the new row [includes the
-    /// old receipts](crate::row::AppliedWrite::includes_old_receipts).
+    /// An optimisation: the digest of the row that the write has replaced. A replica whose row has that digest can take
+    /// the new receipts without comparing them with its own. `None` unless the new row [includes the old
+    /// receipts](crate::row::AppliedWrite::includes_old_receipts).
     pub base: Option<u64>,
 }
 

@@ -7,8 +7,8 @@
 //! 1. A client deletes a key. Replicas A and B store the tombstone, while C is down.
 //! 2. C returns and gets the tombstone. Later the stable context grows to cover the delete.
 //! 3. Each replica removes the row by itself (S7).
-//! 4. An old hint brings the deleted value to A. The stable context says that A has seen this write, and yet A does not
-//!    have it. So A knows that it was replaced, and refuses it.
+//! 4. An old hint brings the deleted value to A. The stable context says that A has seen this value, and yet A has no
+//!    row. So A knows that the value was deleted, and drops it.
 //!
 //! In a bucket with a change feed, a dead row stays for as long as the feed retains its last change, because a new
 //! replica learns of that change only by copying the row. An expired document still has its fields, so it is shrunk to
@@ -25,9 +25,6 @@
 //! | may still be needed by a replica, a retry, a backup or a conversion | waits for a later pass |
 //! | is needed only by the change feed | shrinks a document, or notes the time in the entry |
 //! | is not needed (the usual case) | removes the row |
-//!
-//! A `generation` in this file is the engine's count of write failures, and not a bucket's. Each write names the count
-//! from before its data was read, and the engine rejects it if a write has failed since.
 
 use std::sync::Arc;
 
@@ -80,7 +77,8 @@ impl Job for Reaping {
     fn page(&mut self, store: &Arc<StoreCore>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
 
-        // Read the next page of the partition's entries. They are sorted by token, like the rows.
+        // Read the next page of the partition's entries. They are sorted by token, like the rows. `bounds` gives the
+        // range of row keys, which has no end for the last partition.
         let (first_token, last_token) = store.serving()?.trees.partitions().tokens(*partition);
         let (from, to) = bounds(first_token, last_token, None);
         let to = dead_row(to.as_deref().unwrap_or(&AFTER_ALL_TOKENS));
@@ -91,7 +89,9 @@ impl Job for Reaping {
         let mut due = Vec::new();
         for (entry, noted_time) in &entries {
             let Ok(key) = Key::from_row(row_of_dead(entry)) else {
-                // The entry is damaged: it names no valid key.
+                // The entry is damaged: it names no valid key. `generation` is the engine's count of write failures
+                // from before the read, and not a bucket's generation. The engine rejects the write if the count has
+                // risen since.
                 store.remove_entry(entry, cursor.generation)?;
                 continue;
             };
@@ -123,11 +123,12 @@ impl Job for Reaping {
 impl StoreCore {
     /// Removes the row of a key if nothing needs it any more. `entry` is the key's entry in the index of dead rows.
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
-        // Locks the key and reads its row. `Epoch::ANY` marks work that was planned with no topology, and so is never
-        // refused as outdated.
+        // Locks the key and reads its row. `None` says that no object comes from another node, and `Epoch::ANY` that no
+        // change of the topology can make this work outdated.
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, mut object, .. } = state else {
-            // There is no readable row, so only the entry is removed.
+            // There is no readable row, so only the entry is removed. `generation` is the engine's count of write
+            // failures.
             return self.remove_entry(entry, access.session.generation);
         };
 
@@ -151,9 +152,9 @@ impl StoreCore {
             _ => return self.remove_reaped(access, key, old_row, &object),
         };
 
-        // Another background job adds expiries to the change feed, and has yet to add those from `unnoted_expiries_us`
-        // on. It finds them in the store's index of expiry times. Shrinking removes the document from that index, so
-        // the feed would miss the expiry if this did not wait for that job.
+        // Wait if the change feed has yet to record this row's expiry. A background job does that, and has come as far
+        // as `unnoted_expiries_us`. It finds rows through the index of expiry times, from which shrinking would remove
+        // this one.
         if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
@@ -261,11 +262,11 @@ impl StoreCore {
         self.add_entry(dead_row(row));
     }
 
-    /// Adds an empty row to [`Keyspace::Meta`], unless it is there.
+    /// Adds an index entry with this key and an empty value to [`Keyspace::Meta`], unless it is there.
     pub(in crate::store) fn add_entry(&self, entry: Bytes) {
         let Ok(None) = self.engine.get(Keyspace::Meta, &entry) else { return };
 
-        // If the write fails, the next scan adds the entry.
+        // A failure is ignored. The next scan that rebuilds the partition's Merkle tree adds missing entries.
         let row = Write { keyspace: Keyspace::Meta, key: entry, value: Some(Bytes::new()) };
         let done = Box::new(|_| ());
         let _ = self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Interval, done);

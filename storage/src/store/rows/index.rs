@@ -16,7 +16,7 @@
 //!
 //! The engine stores an object under a *row key*: its token followed by its *name*, which is the bucket and the
 //! client's key. A parameter `row` is always such a row key. An entry is a key of the engine too, with an empty value.
-//! The functions at the end of the file convert between the two. For example, a PUT of `carts/ann` with a TTL writes:
+//! For example, a PUT of `carts/ann` with a TTL writes:
 //!
 //! ```text
 //! Keyspace::Objects  <token><name>               the object
@@ -54,15 +54,16 @@ pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 /// most.
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
-/// The counters that an object contributes to its partition's *stable context*, the writes that every replica has seen.
-///
-/// A dead row is reaped once that context covers its counters. For an ordinary object, these are all counters of its
+/// The dot counters that an object contributes to its partition's *stable context*, the writes that every replica has
+/// seen. A dead row is reaped once that context covers them. For an ordinary object, they are all counters of its
 /// context.
 ///
-/// A register is the exception. All its versions have the actor `REGISTER`, and a counter that includes the leader's
-/// round. A leader must number its writes above the stable context, so a counter from a higher round there forces it to
-/// hold a new election. The counter is therefore left out until it is needed for reaping: when the register is not *in
-/// use*, that is, has neither a value nor an intent.
+/// The versions of all registers share the actor `REGISTER`. That counter is left out while the register is *in use*
+/// (has a value or an intent), because reaping does not need it yet, and it can cause elections:
+///
+/// 1. The counter of a register's version begins with its leader's round. Say that is round 7.
+/// 2. A leader must number its writes above the stable context, which all keys of the partition share.
+/// 3. A leader in round 5, for other keys of the partition, has no such number. It must be elected in a higher round.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
     object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || needs_register_counter(object))
 }
@@ -144,8 +145,8 @@ pub(in crate::store) struct IndexChange {
 }
 
 impl IndexChange {
-    /// Treats the old entries as unknown, unless the old row is trusted. In a partition that has lost writes, the row
-    /// that was read may be older than the row that the stored entries belong to.
+    /// Sets `before` to `None` unless `is_old_row_trusted`, which is false in a partition that has lost writes. The row
+    /// that was read there may be older than the row that the stored entries belong to.
     pub(in crate::store) fn forget_unless(&mut self, is_old_row_trusted: bool) {
         if !is_old_row_trusted {
             self.before = None;
@@ -234,7 +235,9 @@ fn entry_value(exists: bool) -> Option<Bytes> {
     if exists { Some(Bytes::new()) } else { None }
 }
 
-/// The name of the object in `row`: its row key without the token.
+/// The key of the object's entry in `Keyspace::Names`: its row key without the token.
+///
+/// Like the `*_row` functions below, it turns a row key into an entry's key. The `row_*` functions do the reverse.
 pub(in crate::store) fn name_row(row: &Bytes) -> Bytes {
     row.slice(size_of::<Token>()..)
 }

@@ -11,14 +11,19 @@
 //! Bob's context therefore *cites* the receipt of Ann's request. His write stores that receipt at n2 and n3, and n2
 //! recognises the retry.
 //!
+//! A second case arises if Ann has retried before Bob reads. Each replica that has applied her request has made an
+//! *attempt* with a dot of its own, and Bob may see only one of them. A merge needs the receipts of both attempts to
+//! tell that his write replaces the other one too. So the receipt of a *retried* request is cited until every replica
+//! has seen it.
+//!
 //! Citations make the token longer, so a response has only those that may be needed:
 //!
-//! | method | used if | cites |
+//! | the versions in the response | method | cites |
 //! |---|---|---|
-//! | `citations` | a majority has the versions in the response | up to 8 retried requests |
-//! | `weak_citations` | a majority may lack them, as in step 2 | those, and up to 8 requests of the last minute |
+//! | are on a majority | `citations` | up to 8 retried requests |
+//! | may not be, as in step 2 | `weak_citations` | those, and up to 8 requests of the last minute |
 //!
-//! In the invariant, an *attempt* is one application of a request, and a *refusal* is a response such as a 412:
+//! In the invariant, a *refusal* is a response such as a 412:
 //!
 //! - **V14** Every response cites the receipts of retried requests. If a read or a refusal reports versions that a
 //!   majority may lack, it also cites the row's latest receipts. A write with that context stores the cited receipts of
@@ -61,10 +66,8 @@ impl Citations {
 }
 
 impl Object {
-    /// Cites the latest retried requests whose receipts some replica may not have seen.
-    ///
-    /// That replica may have applied the same request under another dot. A merge needs both receipts to tell that a
-    /// write which has replaced one attempt replaces the other too.
+    /// Cites the latest requests that are known to have had several attempts, and whose receipts some replica may not
+    /// have seen. That replica may have applied the same request under another dot.
     pub fn citations(&self) -> Citations {
         self.citable().citations()
     }
@@ -76,7 +79,8 @@ impl Object {
         let retried = receipts.citations();
 
         let is_recent = |at_us: u64| at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
-        // A retry is recognised for `CLIENT_WINDOW_US`, a minute. If all versions are older, no more is cited.
+        // A retry is recognised for `CLIENT_WINDOW_US`, a minute. If all versions are older, only the retried requests
+        // are cited.
         if !self.siblings.iter().any(|version| is_recent(version.metadata.modified_us)) {
             return retried;
         }
@@ -106,8 +110,11 @@ impl Receipts {
         self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us))
     }
 
-    /// Cites the latest receipts for which `is_needed` holds. It skips a *superseded* one, whose version was dropped in
-    /// favour of another attempt of the same request, and not because a client has replaced it.
+    /// Cites the latest receipts for which `is_needed` holds.
+    ///
+    /// It skips a *superseded* receipt, whose version was dropped in favour of another attempt of the same request. A
+    /// citation cannot carry that flag. Without it, a merge would conclude from the missing version that a client has
+    /// replaced the request, and would remove the other attempt too.
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
         let needed = self.iter().rev().filter(|receipt| is_needed(receipt) && !receipt.is_superseded);
         Citations::of(needed.take(CITED_MAX).copied())

@@ -11,7 +11,9 @@
 //! |---|---|---|
 //! | committed | applies the intent, and retries | applies the intent, and reads again |
 //! | gone (aborted) | removes the intent, and retries | removes the intent, and reads again |
-//! | undecided | waits, and aborts T after a second or more | usually returns the old value at once |
+//! | undecided | waits, and aborts T after the *patience*, a second or more | returns the old value |
+//!
+//! Rarely, a read waits like a write: if the old value has expired, or if T also checks keys that it does not lock.
 //!
 //! The requests that a transaction or a resolution makes on single registers are named *calls*. There are three entry
 //! points, which share the worker's `Driver`:
@@ -56,7 +58,7 @@ pub(crate) enum Caller {
     Restore,
 }
 
-/// What a request does about an intent that it cannot resolve yet.
+/// What a request does if the intent in its way is still there, because its transaction is undecided.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnUndecided {
     Wait,
@@ -100,7 +102,8 @@ impl Driver {
 
     /// Makes a call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: RegisterCall, errand: &CallContext) -> Reply {
-        // `waits` says whether the call may wait for another transaction. For `precedence`, see `resolve_and_retry`.
+        // `waits` says whether the call may wait for another transaction. `precedence` is its transaction's rank, if it
+        // may abort undecided transactions of a lower rank.
         let RegisterCall { waits, ignores_intent: is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
 
@@ -110,7 +113,8 @@ impl Driver {
         };
         let (answered, request) = self.register_returning_request(request, view, errand.trace.clone()).await;
 
-        // With `ignores_intent`, the intent on the key is the transaction's own, or one that it wants to inspect.
+        // `is_held` means that the intent on the key is no obstacle: it is the transaction's own, or one that the
+        // transaction wants to inspect.
         if is_held || !self.has_met_intent(&answered.result) {
             return answered.result;
         }
@@ -124,8 +128,9 @@ impl Driver {
 
     /// The intent that was in the way of the request that got this reply, if there was one.
     ///
-    /// `obstacles` remembers the first intent that a read has met. Any other intent was laid after the read began, so
-    /// the value beside it is a valid result, and the read normally ignores that intent.
+    /// `obstacles` remembers the first intent that a read has met. If the repeated read meets another one, that was
+    /// stored after the read began. The old value beside it was then current during the read, so it is a valid result,
+    /// and the second intent is normally no obstacle.
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<BlockingIntent> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
@@ -159,24 +164,28 @@ impl Driver {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // Choose how to resolve the intent. `resolve` reads the primary, and always finishes a transaction that is
-            // decided. The policy says what it does to an undecided one:
+            // Choose the policy for `resolve`. With any policy, `resolve` finishes a transaction that is decided. The
+            // policy only says what happens to an undecided one:
             //
-            // - `Patient` leaves it alone.
-            // - `by_age` aborts it if its primary is older than `patience`, or if it has a lower rank.
-            // - With `None`, the primary is not even read in this iteration, and the transaction counts as undecided.
+            // | policy      | an undecided transaction                                                   |
+            // |-------------|----------------------------------------------------------------------------|
+            // | `Patient`   | is left alone                                                              |
+            // | `by_age`    | is aborted if it is older than the patience, or ranks below `precedence`   |
+            // | `Aborting`  | is aborted                                                                 |
+            //
+            // With `None`, `resolve` is not called in this iteration, and the transaction counts as undecided.
             let abort_policy = match on_undecided {
+                // A read that can return the old value only needs to know whether the transaction is decided.
                 _ if may_pass => Some(AbortPolicy::Patient),
-                // `meet` escalates while the same transaction holds the key. It returns `None` at first, because the
-                // coordinator is probably about to finish. Then it returns `by_age`, and after `patience` a policy that
-                // always aborts.
+                // A request that may wait. `meet` escalates while the same transaction holds the key. With a patience
+                // of 1 s, it returns `None` for 50 ms, because the coordinator is probably about to finish. Then it
+                // returns `by_age`, and after 1 s `Aborting`.
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
-                // The remaining arms are for a call of a transaction that must not wait, because that could deadlock.
-                //
-                // `is_late`: the caller has precedence, or has already waited for a while, perhaps for a dead
-                // coordinator. So it may abort the other transaction.
+                // The remaining arms are for a call that must not wait, because that could deadlock. `is_late` holds if
+                // its transaction has precedence, or began a twentieth of the patience ago. The other transaction's
+                // coordinator may then be dead, so an abort is allowed.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
-                // The transaction of a secondary may be decided already, which only its primary can tell.
+                // It is too early to abort. But a secondary's transaction may be decided, which its primary shows.
                 OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
                 OnUndecided::GiveUp => None,
             };
@@ -293,10 +302,10 @@ impl Driver {
         let bucket = self.buckets.get(key.bucket());
         let generation = generation.unwrap_or(bucket.state.generation);
 
-        // The next two cases are rare. A call on an existing intent names the bucket's generation in which the intent
-        // was laid, and any other call uses the present one. The generation rises when the bucket's mode changes, which
-        // happens only while it has no intents. So an intent of an earlier generation is gone. If the call was
-        // attempted before, the receipt that would show its outcome has gone too.
+        // Rare: the bucket's mode has changed since the call's intent was stored. (A call on an existing intent names
+        // the `generation` of that time, and any other call uses the present one.) A mode changes only while the bucket
+        // has no intents, so the intent is gone. If the call was attempted before, the record of that attempt's outcome
+        // has gone too.
         if generation < bucket.state.generation {
             let reply = if was_attempted {
                 Err(Failure::OutcomeForgotten)
@@ -306,8 +315,8 @@ impl Driver {
             return Err(Box::new(reply));
         }
 
-        // This node has yet to learn that the bucket has become linearizable. It would ask the wrong replicas, and miss
-        // the intent. `without_replicas` is the error for "no replica is available".
+        // Rare: this node has yet to learn that the bucket has become linearizable. It would ask the wrong replicas,
+        // and miss the intent. `without_replicas` is the error for "no replica is available".
         let is_generation_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
         if is_generation_unknown || self.is_refused_as_lost(&view, &key, &operation, errand) {
             return Err(Box::new(Err(without_replicas(bucket.n, Outcome::NotApplied))));

@@ -1,26 +1,23 @@
 //! Makes an increment of a document's counter count once, although several replicas have carried it out.
 //!
 //! A counter is the sum of its *tallies*. A tally is the total of one *run*: a sequence of increments by one storage
-//! instance. A run is named by that instance (`actor`) and by the number of its first dot (`origin`). The run that
-//! begins with the dot n1:3 has the origin 3. A retry can get into two tallies:
+//! instance. A retry can get into two tallies:
 //!
-//! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
-//! 2. She retries at n2, which has not heard of her request. Its tally becomes 5 too.
-//! 3. After the merge the tallies add up to 10, and the row has two receipts with the id of her request.
+//! 1. Ann adds 5 at n1, under the dot n1:7. The tally of n1 becomes 5. The response is lost.
+//! 2. She retries at n2, which has not heard of her request, and adds 5 under the dot n2:9. Its tally becomes 5 too.
+//! 3. After the merge the tallies add up to 10. But each *attempt* has left a *receipt* in the key's row, with the id
+//!    of her request, the dot and the amount. Two receipts with one id reveal the duplicate.
 //!
-//! Only one attempt counts. Every replica must pick the same one, so it is the one whose dot has the highest number.
-//! The others are *void*, and their amounts are subtracted from their tallies, so readers get 5 + 5 - 5.
+//! Only one attempt counts. Every replica must pick the same one, so it is the one whose dot has the highest number,
+//! n2:9. The other is *void*: its amount is subtracted from its tally, so readers get (5 - 5) + 5.
 //!
 //! A *reset* is a write that removes the increments that its client has seen. If Bob has reset the counter after seeing
 //! any one attempt, all attempts are void. Otherwise the attempt that he has not seen would bring back an increment
 //! that he has removed.
 //!
-//! A document is stored as *entries*, each with a path and a `Kind`. Readers call `voids` to derive temporary
-//! `Kind::Void` entries from the receipts. Receipts are forgotten in time, so the next write stores those entries
-//! before it forgets any.
-//!
-//! The type `Counter` is the decoded entries of one counter in a document. A field named `counter` is something else:
-//! the number of a dot, such as the 7 of n1:7.
+//! A document is stored as *entries*, each with a path and a `Kind`. A read calls `voids` to derive `Kind::Void`
+//! entries from the receipts, and does not store them. The next write does store them, because it may go on to drop old
+//! receipts.
 
 use rondo_simulation::mutant;
 
@@ -34,8 +31,9 @@ use crate::{ActorId, Dot, Receipt, Receipts};
 /// What one attempt has added to a tally. Increments are ordered by the numbers of their dots, and then by their runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Increment {
-    /// The number of the increment's dot.
+    /// The number of the increment's dot, such as the 7 of n1:7. It is not the value of the document's counter.
     pub(super) counter: u64,
+    /// The run of that tally, named by its first dot. If that is n1:3, `actor` is n1 and `origin` is 3.
     pub(super) run: RunId,
     pub(super) amount: i64,
 }
@@ -80,12 +78,13 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
             continue;
         }
 
+        // `counter` has the decoded tallies, resets and stored void increments at this path.
         let counter = Counter::of(at_path);
         let duplicated = receipts.duplicates().flat_map(|attempts| counter.void_attempts(attempts));
 
-        // During the upgrade to cluster version 8, one replica can apply a request in the old way and leave a
-        // `Kind::Receipt` entry (`has_receipt`), while another leaves a receipt in the row. The old attempt then
-        // counts, and the one with the row's receipt is void.
+        // Compatibility: during the upgrade to cluster version 8, one replica can apply a request in the old way and
+        // leave a `Kind::Receipt` entry (`has_receipt`), while another leaves a receipt in the row. The old attempt
+        // then counts, and the one with the row's receipt is void.
         let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
 
         for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
@@ -122,9 +121,9 @@ impl Counter<'_> {
     /// Whether a reset has removed the increment of this attempt. False if the attempt is not an increment.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
-        // An increment can be missing from the tallies for two reasons. Either a reset has removed it, or its tally was
-        // compacted with those of other ended runs into one sum, the *carry*, where it still counts. So it is taken as
-        // removed only if no carry spans its dot number (`may_carry`).
+        // Usually an increment that is in no tally was removed by a reset. The rare exception: its run has ended, and
+        // its tally was added up with those of other ended runs into a *carry*, where the increment still counts.
+        // `may_carry` is true if a carry's range of dot numbers includes this one, which rules out that conclusion.
         !self.is_in_tally(&increment) && !self.may_carry(increment.counter)
     }
 }

@@ -1,28 +1,26 @@
 //! Maintains the marks of a document at the end of each write, from cluster version 8 on.
 //!
-//! A document is stored as entries, and one that is removed simply disappears. A concurrent write cannot tell what has
-//! happened to it. A *mark* is a small entry that records what such a write needs to know. Suppose that Ann reads a
-//! document, and later sends it back with one change, in a PUT that stores only the changed value:
+//! A document is stored as *entries*, each with a path, a kind and the dot of its write. The *fields* among them make
+//! up the JSON. A removed field simply disappears, so a concurrent write cannot tell what has happened to it. A *mark*
+//! is an entry that records this. For example:
 //!
-//! - [`Kind::ObjectRemoved`] says that a write has removed the whole object at this path. If Ann's change is inside
-//!   that object, her PUT writes its other members too, so that the object is whole again.
-//! - [`Kind::FieldRemoved`] names the last write that has removed any field. If Ann has seen that write, a field in her
-//!   body that is not stored must be one that she has added.
-//! - [`Kind::PartialPut`] says that her PUT has stored only the changed value. A concurrent removal of the object then
-//!   knows that it would leave only a fragment.
-//! - [`Kind::Overruled`] says that her PUT has kept the value that she read, so a concurrent value at that path is not
-//!   reported as a conflict any more.
+//! 1. Ann reads `{"line":{"count":1,"size":{"width":3}}}`.
+//! 2. Bob sends the patch `{"line":null}`, which removes `/line/count` and `/line/size/width`.
+//! 3. Ann PUTs what she has read, with `count` changed to 2. A PUT with a context normally stores only the changed
+//!    values, which would leave the fragment `{"line":{"count":2}}`.
 //!
-//! This file adds the first two kinds, and `save.rs` the others. This file also drops the marks that are obsolete.
+//! So Bob's write adds two marks:
 //!
-//! For example, a patch of `{"line":null}` removes `/line/count` and `/line/size/width`. It leaves an `ObjectRemoved`
-//! at `/line`, and moves the document's one `FieldRemoved` to its own dot.
+//! - [`Kind::ObjectRemoved`] at `/line` says that the whole object was removed. Ann's PUT finds this mark and writes
+//!   `size` too, so that the object is whole again.
+//! - [`Kind::FieldRemoved`] has the dot of the last write that has removed any field, so a document needs only one. If
+//!   a client has seen that write, a field in its PUT that is not stored must be one that it has added.
+//!
+//! A PUT adds two other kinds of marks, in `save.rs`. This file only drops them when they are obsolete.
 //!
 //! A `Draft` is the document while one write is applied. `held` has the entries before the write, and `kept` says which
-//! of them stay. `discard` clears that flag, and `add` adds an entry under the write's dot, `author.dot`.
-//!
-//! A *field* is an entry that contributes to the JSON. Paths are encoded so that everything inside an object begins
-//! with the object's path. The whole document has the empty path.
+//! of them stay. `discard` clears that flag, and `add` adds an entry under the write's dot, `author.dot`. Paths are
+//! encoded so that everything inside an object begins with the object's path. The whole document has the empty path.
 
 use std::cmp::Reverse;
 
@@ -37,6 +35,9 @@ const REMOVAL_MARKS_MAX: usize = 16;
 
 impl<'a> Draft<'a> {
     /// Removes the marks of overruled values that are gone.
+    ///
+    /// A [`Kind::Overruled`] mark says that a PUT has kept the value that its client read at a path. A concurrent value
+    /// there is then no longer reported as a conflict. Once that concurrent value is gone, the mark has no use.
     pub(super) fn forget_overruled(&mut self) {
         for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
             // The mark names its value by the value's dot. `current_at` returns the unexpired entries that stay.
@@ -92,12 +93,14 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether the write deletes the whole document, and its client has seen writes that this replica has yet to
-    /// receive (`is_behind`). This is rare. A delete that has had to leave some object in place (`has_spared`) does not
-    /// count, because it has not removed the whole document.
+    /// Rare: whether the write deletes the whole document, including writes that its client has seen and that this
+    /// replica has yet to receive (`is_behind`).
     ///
-    /// It removes those writes too, so it marks the whole document as removed even if nothing is stored here. Otherwise
-    /// the one member that a concurrent PUT has changed would be shown alone (D5).
+    /// The document is then marked as removed even if no field is stored here. Otherwise the one member that a
+    /// concurrent PUT has changed would be shown alone (D5).
+    ///
+    /// A delete leaves an object alone if it would otherwise reduce the object to such a fragment (`has_spared`). It
+    /// has then not removed the whole document.
     fn deletes_absent_writes(&self) -> bool {
         self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete)
     }
@@ -128,8 +131,10 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Drops the marks of the partial PUTs of which no field is left among these sorted entries. Such a mark is at the
-/// empty path, and has the same dot as the fields of its PUT.
+/// Drops the marks of the partial PUTs of which no field is left among these sorted entries.
+///
+/// A [`Kind::PartialPut`] mark says that a PUT has stored only its changed values, so that a concurrent removal knows
+/// that it would leave a fragment. The mark is at the empty path, and has the same dot as the fields of its PUT.
 pub(super) fn drop_spent_partial_put_marks(all: &mut Vec<Entry<'_>>) {
     let has_marks = entries::at(all, &[]).iter().any(|entry| entry.kind == Kind::PartialPut);
     if !has_marks {

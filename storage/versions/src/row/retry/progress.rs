@@ -2,7 +2,7 @@
 //!
 //! All *attempts* of a request share an id. It comes from the client's `Idempotency-Key`, or else from the node that
 //! has forwarded the request to a replica. A receipt with that id normally means that the request is done, and the
-//! attempt just gets the first response again. There are two exceptions.
+//! attempt just gets the first response again. There are two rare exceptions.
 //!
 //! **An overwrite can take two rounds.** A blind PUT must replace all earlier writes, but its coordinator may lack
 //! some:
@@ -18,7 +18,10 @@
 //! **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
 //!
 //! In the code, `change` is the present attempt, and `earlier` is the *receipt*: the row's record of an earlier
-//! attempt, with the request's id and the dot that it got.
+//! attempt, with the request's id and the dot that it got. A receipt has two similar flags:
+//!
+//! - `is_retried`: the request is known to have had several attempts, by its client or by a forwarding node.
+//! - `is_resent`, which is narrower: the client itself had marked an applied attempt as a retry.
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
@@ -48,8 +51,9 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
         return RequestProgress::Done;
     }
 
-    // Nor do the other writes that read the replicas first: edits of documents, conditional writes, and writes that
-    // store several siblings at once (`further_versions`).
+    // Edits of documents, conditional writes, and writes of several siblings at once need no second round either.
+    // `further_versions` are such siblings, except with last writer wins: only the write's own version is then stored,
+    // so it is an ordinary overwrite.
     let stores_siblings = change.further_versions.is_some() && change.conflict != Conflict::Lww;
     if change.edit.is_some() || change.condition.is_some() || stores_siblings {
         return RequestProgress::Done;
@@ -63,7 +67,7 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
     // What remains is a write that the forwarding node has sent to more than one replica. It is applied again only if
     // the three checks below all show that it was abandoned.
     //
-    // First, `is_retried` shows that another repeat has already been carried out. If this attempt were applied too:
+    // First, the receipt must not be from a request that has already been repeated (`is_retried`). Otherwise:
     //
     // 1. That repeat finishes the write, and the client gets a context with its dot.
     // 2. This attempt arrives late, and stores the value under yet another dot.
@@ -114,7 +118,7 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
         return false;
     }
 
-    // The renewal was not meant for a value that was written since. So it is applied again only if the receipt is at
-    // least as new as every version.
+    // The renewal was not meant for a value that was written since. So it is applied again only if no version was
+    // written after the receipt: `is_not_before` compares the counters of their dots.
     row.siblings.iter().all(|version| earlier.is_not_before(version))
 }
