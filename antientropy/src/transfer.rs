@@ -14,8 +14,9 @@
 //! This file has the state and the entry points, and the submodules do the work. The server drives it like this for
 //! each new topology:
 //!
-//! 1. *Prepare.* A receiver may still have rows from an earlier time as a replica. These *leftovers* have missed
-//!    deletes, so they are removed first (`transfer/preparation.rs`). Later, that could remove new writes too.
+//! 1. *Prepare.* A receiver may still have *leftovers*, rows from an earlier time as a replica. They have missed
+//!    deletes, so they are removed (`transfer/preparation.rs`). That must happen before step 2, after which the node
+//!    accepts new writes that the removal would destroy too.
 //! 2. *Install.* The store begins to refuse operations that were planned for older topologies. The server then calls
 //!    [`Transfers::update`], which works out what to copy and to remove.
 //! 3. The server asks [`Transfers::next`] what to do, and reports each result. An [`Exchange`] moves the rows of one
@@ -81,15 +82,20 @@ pub enum TransferAction {
 }
 
 /// The state machine of all transfers of one node.
+///
+/// Leftovers, the rows of a partition that this node has stopped owning, are removed in one of two ways. Usually they
+/// wait in `leaving` until a replica has them. If the next topology gives the partition back to this node before that,
+/// `preparation` removes them at once.
 #[derive(Debug)]
 pub struct Transfers {
     this: NodeId,
-    /// The topology that was last passed to `update`.
+    /// The epoch of the topology that was last passed to `update`.
     installed: Epoch,
-    /// The last topology for which leftovers were removed. It can be ahead of `installed`. This node may already have
-    /// acknowledged writes under it, so that removal must never be repeated.
+    /// The last epoch for which step 1 (*prepare*) is complete. It can be ahead of `installed`. This node may already
+    /// have acknowledged writes under that topology, so the step must never be repeated.
     prepared: Epoch,
-    /// The topology for which `receiving` was computed. `update` compares it with `installed`, to plan once per epoch.
+    /// The epoch for which `receiving` was computed. It differs from `installed` only within `update`, which thereby
+    /// plans the copies once per epoch.
     planned: Epoch,
     /// The partitions that this node copies in the installed topology.
     receiving: BTreeMap<PartitionId, Receiving>,
@@ -119,8 +125,8 @@ pub struct Transfers {
     distances: Distances,
     /// The smallest N among the buckets whose N was never changed. `None` until a topology has been prepared.
     ///
-    /// The topology lists only the buckets whose N has changed, so this stands for the others. If it is 2, the third
-    /// replica of a partition may have rows to shed.
+    /// Shedding needs the N of every bucket, but the topology lists only those whose N has changed. This stands for the
+    /// others: if it is 2, the third replica of a partition may have rows to shed.
     n_min: Option<ReplicationFactor>,
 }
 
@@ -206,8 +212,8 @@ impl Transfers {
     pub fn on_removed(&mut self, partition: PartitionId) {
         self.removing.remove(&partition);
 
-        // The removal may have been started by `shedding`, for the installed topology. That one covers only some
-        // buckets, perhaps fewer than the next topology requires, so the partition then stays in `to_remove`.
+        // `to_remove` has the partitions that the next topology waits for. A removal that `shedding` has started does
+        // not count for that, because it may cover fewer buckets than the next topology requires.
         let was_shedding = self.shedding.on_removed(partition);
         if !was_shedding {
             self.preparation.to_remove.remove(&partition);

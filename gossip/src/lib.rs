@@ -51,8 +51,11 @@
 //! - A node that was restored from an old copy of its disk may have forgotten how it voted. It *lacks votes*, and could
 //!   break a Paxos promise if it voted again.
 //! - A majority of the voters may be lost for good, or lack votes. A *recovery* then decides the next topology without
-//!   that majority. It needs the agreement of all remaining members, its *survivors*. Each topology counts the
-//!   recoveries so far, and one with a higher *count* overrides all with a lower one.
+//!   that majority. It needs the agreement of all remaining members, its *survivors*. Each topology has a *count* of
+//!   the recoveries so far, and one with a higher count overrides all with a lower one.
+//!
+//! For example, the voters of topology 7 are A, B and C. Normally any two of them decide topology 8. If A and B are
+//! destroyed, an operator starts a recovery, and C decides topology 8 together with all other remaining members.
 //!
 //! In the invariants of the chain, a *value* is what one round of Paxos decides, here a topology:
 //!
@@ -69,7 +72,8 @@
 //! - **G17** One voter, the *driver*, proposes the topologies that move partitions. It knows only what the members
 //!   report to it, so any voter can replace it.
 //!
-//! [`upgrade`] raises the cluster version:
+//! [`upgrade`] raises the cluster version. Each member first *pledges* not to go back to a release that lacks the new
+//! version, and the voters then decide a topology with that version:
 //!
 //! - **G18** Every member's release supports the cluster version. The version rises only after each member has
 //!   *pledged*, durably, to run no earlier release. A node whose release does not support it is not admitted.
@@ -78,10 +82,7 @@
 //!   such topology, so a member that has pledged proposes an unchanged one. Members can then be downgraded again.
 //!
 //! [`catalogue`] decides on bucket properties and access tokens in a second chain, whose values are called *editions*.
-//!
-//! G25 and G26 cover a rare exception to G12 and G13, in either chain. Suppose that the chain has reached value 9, and
-//! most voters are restored from disks that end at 7. If they do not learn that their disks are old, they decide a
-//! second value 8. The chain then has two *branches*: the first 8 and 9, and the second 8.
+//! An *entry* is one bucket's properties or one token, and an *edit* changes the entries.
 //!
 //! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority
 //!   of the voters has it.
@@ -91,6 +92,11 @@
 //!   has a recovery of its own, with the agreement of all members.
 //! - **G24** In an upgrade, the catalogue replaces the gossiped registry only after it has imported every member's
 //!   copy.
+//!
+//! The next two invariants cover a rare exception to G12 and G13, in either chain. Suppose that the chain has reached
+//! value 9, and most voters are restored from disks that end at 7. If they do not learn that their disks are old, they
+//! decide a second value 8. The chain then has two *branches*: the first 8 and 9, and the second 8.
+//!
 //! - **G25** If the catalogue's chain branches, all members end up with the entries of one branch. But two kinds of
 //!   change survive from both (`node/server/src/catalogue/amendments.rs`): a revoked token stays revoked, and a bucket
 //!   keeps its highest *generation*, a number that rises with each change of its mode. The branches never use one

@@ -40,9 +40,9 @@ impl Read {
         }
 
         let old_n = self.plan.quorum.n();
-        // `follow` switches the plan to the reported replicas if they are newer. It returns true if the refused request
-        // had an older epoch than the plan has now, whether this refusal or an earlier one has switched it. Otherwise a
-        // repeated request would carry the same epoch, and be refused again.
+        // `follow` switches the plan to the reported replicas if they are newer. It returns true if the plan is now
+        // newer than the refused request. Say the request had epoch 4. If this refusal or an earlier one has brought
+        // the plan to epoch 5, a repetition can succeed. If the plan is still at 4, it would be refused again.
         let can_repeat = self.plan.follow(replicas);
         if !can_repeat {
             return self.on_failed(from);
@@ -81,11 +81,11 @@ impl Read {
 
             if replica.is_waiting() {
                 // A replica has one request at a time, so it cannot be asked again yet. `is_outdated` makes the read
-                // drop the reply when it arrives, and call `forget_vote` then. Meanwhile the tally must show the
-                // replica as asked, but without a vote: `reopen` discards the vote, and `ask` marks it as asked,
-                // without sending anything.
+                // drop the reply when it arrives, and call `forget_vote` then.
                 replica.is_outdated = true;
                 replica.holds = HeldCopy::NoReply;
+                // Until then, the tally must show the replica as asked, but without a vote. `reopen` discards the vote,
+                // and `ask` marks the replica as asked. Neither sends anything.
                 self.plan.quorum.reopen(replica.node);
                 self.plan.quorum.ask(replica.node);
             } else {

@@ -1,5 +1,5 @@
-//! What the coordinator adds to a client's write before its store, or another replica, gets it. The client's request is
-//! never modified: the additions are kept beside it, and are applied to a copy.
+//! What the coordinator adds to a client's write before it passes the write to its own store or to another replica. The
+//! client's request is never modified: the additions are kept beside it, and are applied to a copy.
 //!
 //! - The request's *identity*, by which replicas recognise a retry ([`RequestIdentity`]).
 //! - The result of the read before the write, if there was one.
@@ -7,9 +7,9 @@
 //!   Bob send such PUTs at the same time, both versions have the mark, and readers see only the one with the later dot.
 //!   So racing PUTs leave no siblings. With a local quorum, the mark applies only among the writes of the client's
 //!   site.
-//! - The context for a *second round* ([`Rewrite`]). A blind write must replace all versions, but the replicas'
-//!   acknowledgements may reveal *concurrent versions* that the coordinator lacked. It then sends the write again to
-//!   replace them, if necessary with a later dot.
+//! - The context for a *second round*. A blind write must replace all versions, but the replicas' acknowledgements may
+//!   reveal *concurrent versions* that the coordinator lacked. The coordinator then sends the write again, with a
+//!   context that covers them. If one of them has a later dot than a PUT, the PUT first gets a new dot ([`Rewrite`]).
 
 use std::num::NonZeroU32;
 
@@ -39,7 +39,8 @@ impl RequestIdentity {
         Self { write_id: change.metadata.write_id, is_repeated: change.attempt.is_retry, series: change.attempt.series }
     }
 
-    /// Takes the write out of its client's series. Called if W is less than a strict majority.
+    /// Takes the write out of its client's series, and possibly into a separate one. Called if W is less than a strict
+    /// majority.
     ///
     /// A replica keeps a *receipt* of each request, to recognise its other attempts. A later request of a series lets
     /// it forget the receipts of the earlier ones (V13). That is unsafe if the later request reaches only a minority:
@@ -83,9 +84,9 @@ pub(super) struct StoreInstructions {
 impl StoreInstructions {
     /// The instructions of a write that has read nothing yet.
     pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
-        // `needs_majority` says that W is a strict majority. Any other write is *weak*: it goes ahead without having
-        // read a majority, and so may miss the receipt of an earlier attempt. But if the key has only one replica
-        // (`read_set`), that replica is a majority by itself.
+        // A write is *weak* if it goes ahead without having read a majority, and so may miss the receipt of an earlier
+        // attempt. That is so if W is not a strict majority (`needs_majority`), and the key has several replicas
+        // (`read_set`).
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
         Self { findings: ReadFindings { is_weak, ..ReadFindings::default() }, ..Self::default() }
     }
@@ -107,10 +108,12 @@ impl Write {
         // `kind.mark` is the mark that this kind of write normally gets. Rarely, a write that relies on a second round
         // begins too late to have one, and then gets no mark:
         //
-        // 1. Its client is certain to be waiting only until `exclusive_until`. After that, it may have given up and
-        //    written again. A second round could replace that later write, so there is none (C12).
-        // 2. Without a second round, this write may keep an earlier dot than an older version that it has missed.
-        // 3. If both had the mark, readers would see only the older version. Without it, they see both as siblings.
+        // 1. After `exclusive_until`, the client may have given up and written again. A second round could replace that
+        //    later write, so there is none (C12).
+        // 2. Say this write gets dot 5, and has missed an older version with dot 8. Only a second round would give it a
+        //    dot above 8.
+        // 3. If both had the mark, readers would see only the older version. Without the mark, they see both as
+        //    siblings.
         let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
         let is_too_late = relies_on_second_round && now >= self.exclusive_until;
         let mark = if is_too_late { OverwriteMark::None } else { self.kind.mark };

@@ -2,7 +2,7 @@
 //!
 //! A coordinator stores a write on its own disk first, so one bad disk would hold up a write that the other replicas
 //! could serve. With the replicas n1, n2 and n3, and a stalled disk on n1, n1 therefore *hands over*: it forwards the
-//! write to n2, then to n3, and tries itself only if both fail. This is unrelated to the handover of a drained node.
+//! write to n2, then to n3, and coordinates it only if both fail. This is unrelated to the handover of a drained node.
 //!
 //! The `Write` state machine hands over at four points:
 //!
@@ -28,7 +28,8 @@ pub(super) enum OwnDisk {
     Usable,
     /// The disk has stalled since the write began.
     Stalled,
-    /// The write was already offered to the other replicas. That happens only once.
+    /// The write has already been handed over. That happens only once, so if it comes back, this node uses its own
+    /// disk.
     Avoided,
 }
 
@@ -42,8 +43,8 @@ impl Write {
         }
 
         // All nodes send a key's conditional writes to the same replica, so that two of them cannot both pass one
-        // condition. They must also agree on when to turn to the next replica. So this rule does not depend on where
-        // the write comes from: it applies even if a peer has forwarded it.
+        // condition. All nodes must therefore also agree on when that replica is skipped. So the rule for a conditional
+        // write ignores where it comes from, whereas any other write is handed over only if it comes from a client.
         if self.kind.is_conditional() {
             // True if a majority can do without this node, and a later replica in the preference list has a healthier
             // disk.
@@ -93,8 +94,8 @@ impl Write {
         self.forward(candidates, Stall::None, now, actions);
     }
 
-    /// Whether a conditional write is waiting for this node's store to sync the result of its quorum read. No other
-    /// step of a write depends on this node's disk alone.
+    /// Whether a conditional write is waiting for this node's store to sync the result of its quorum read. This is the
+    /// only wait during which a write checks again whether the disk has stalled.
     pub(super) fn awaits_own_sync(&self) -> bool {
         !self.is_answered && self.steps.awaits(self.plan.this, ReplicaTask::MergeRead)
     }

@@ -3,13 +3,14 @@
 //! A backup's *manifest* lists its files with their sizes and checksums. A check compares the files with that, so it
 //! needs no private key. The *catalogue* here is the list of stored backups with their manifests.
 //!
-//! Reading all earlier backups in every run would cost too much. So the *ledger*, a file beside the backups, records
-//! what earlier runs have checked. With `Depth::Recent`:
+//! A *run* is one execution of the backup command. Reading all earlier backups in every run would cost too much, so
+//! each run reads only a *slice* of them again, 1/40 of the data. The *ledger*, a file beside the backups, records what
+//! earlier runs have checked. For a backup of 40 GiB, `Depth::Recent` works like this:
 //!
-//! 1. The first run reads a whole file, and records a checksum and the time for each *slice* of it. With 40 GiB in the
-//!    backup, a slice is 1 GiB, or the shorter rest of the file.
-//! 2. Before a later run builds on the backup, `base.rs` marks 1 GiB of slices as *due*: those that have gone unchecked
-//!    for longest. A slice also becomes due 30 days after its last check.
+//! 1. The first run reads every file whole. For each slice of 1 GiB, or the shorter rest of a file, it records a
+//!    checksum and the time.
+//! 2. A later run is about to build an incremental backup on this one. `base.rs` marks 1 GiB of slices as *due*: those
+//!    that have gone unchecked for longest. A slice also becomes due 30 days after its last check.
 //! 3. The verifier reads only the due slices, and records the time again.
 //!
 //! `Verifier::catalogue` comes first, and loads the ledger. `damage` then checks one backup, and `prune` uses it to
@@ -49,8 +50,8 @@ pub enum Depth {
 
 /// Checks the backups in a *target*, a directory or an S3 prefix.
 ///
-/// An incremental backup *builds on* earlier ones, which are checked with it. Each backup is read only once, however
-/// many build on it.
+/// An incremental backup *builds on* earlier ones, which are checked with it. The results are cached, so if 2 and 3
+/// both build on 1, checking both reads 1 only once.
 pub struct Verifier {
     pub(crate) target: Arc<Target>,
 
@@ -80,6 +81,7 @@ struct FileCheck {
     position: usize,
     path: String,
     expected: FileInfo,
+    /// What to read: the whole file, or one slice.
     due: DueCheck,
 }
 
@@ -145,7 +147,8 @@ impl Verifier {
         self.target.discard(ledger::FILE).await;
     }
 
-    /// Returns a message for each damaged or missing file of a backup, and of those that it builds on.
+    /// Checks a backup and those that it builds on. Returns a message for each damaged or missing file, so an empty
+    /// list means that the backup is intact.
     pub async fn damage(
         &mut self,
         catalogue: &StoredBackups,
@@ -255,7 +258,7 @@ impl Verifier {
         let now = Timestamp::now();
         let mut warnings = warn_of_unreadable(catalogue);
 
-        // Each iteration checks the newest unchecked backup among those that stay (`catalogue.kept`). A damaged one
+        // Each iteration checks one of the backups that stay, which `catalogue.kept` lists newest first. A damaged one
         // raises `keep`, so that one more backup stays, and is checked too. If nothing is expendable, no check is
         // needed.
         let mut checked = BTreeSet::new();
@@ -310,7 +313,8 @@ fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> 
     let since_recovery = periods.next().unwrap_or_default();
     let before_recovery: Vec<_> = periods.flatten().collect();
 
-    // The first reason. If the last `keep` backups have no gaps, any further one stays because of transactions.
+    // The first reason: gaps or transactions. If the last `keep` backups have no gaps, any further one stays because of
+    // transactions.
     let has_gaps = since_recovery.iter().take(keep).any(|manifest| !manifest.gaps.is_empty());
     let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
 
@@ -319,7 +323,8 @@ fn warn_of_extra_backups(catalogue: &StoredBackups, keep: usize) -> Vec<String> 
         warnings.push(format!("{} is kept as well, because later backups {flaw}", manifest.name));
     }
 
-    // The second reason. Skip the backups that are among the last `keep` anyway, like 4 in the example.
+    // The second reason: a recovery. Skip the backups that are among the last `keep` anyway. In the example,
+    // `within_keep` is 1, which skips 4 and leaves 3.
     let within_keep = keep.saturating_sub(since_recovery.len());
     if let Some(manifest) = before_recovery.get(within_keep) {
         warnings.push(format!(

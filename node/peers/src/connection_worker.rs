@@ -18,8 +18,14 @@
 //! Lost       the connection broke or hung; the peer may have carried it out
 //! ```
 //!
-//! Those are `ReplicaError`s. A `PeerError`, with similar names, is the failure of a whole request on the connection,
-//! and `deliver` translates it. In particular, `PeerError::TimedOut` (the connection hangs) becomes `Lost`.
+//! Those are `ReplicaError`s. A `PeerError` is the failure of a whole request on the connection. Its variants have
+//! similar names, and `deliver` translates them:
+//!
+//! ```text
+//! PeerError                                   ReplicaError   CloseReason
+//! NotSent, Refused, or a status 4xx           NotSent        Unwanted
+//! TimedOut (the connection hangs), any other  Lost           Broken
+//! ```
 //!
 //! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 
@@ -238,7 +244,8 @@ impl Channel {
     fn adapt_window(&self, bytes: usize, sent_at: Instant, took: Duration) {
         if self.is_link_congested(took) {
             let connections = self.queue.options().connections;
-            // Halves the window, or the bytes in flight for each regular connection if those are fewer.
+            // The new window is half of the old one, or half of the bytes in flight per regular connection if that is
+            // less. `narrow` ignores a batch that was sent before the last halving.
             self.queue.with_window(|window| window.narrow(sent_at, self.flights.bytes() / connections));
         } else {
             self.queue.with_window(|window| window.widen(bytes));
@@ -300,6 +307,8 @@ impl Channel {
         });
 
         loop {
+            // Until the response is ready, wake up at least once a tick. Each wake-up checks whether the connection
+            // hangs, updates the peer's statistics, and fails the operations that have expired.
             let check_at = next_check(ops);
             tokio::select! {
                 biased;
@@ -325,8 +334,8 @@ impl Channel {
             if self.class == TrafficClass::Hint && silence <= 2 * TICK {
                 waiting = InFlightBatch::new(&self.stats, self.class);
             }
-            // For each class, the statistics hold only the start of the oldest waiting batch. If that batch has ended,
-            // this one takes its place.
+            // For each class, the statistics hold only the start time of the oldest waiting batch. If that one has
+            // ended, `refresh` enters this batch in its place.
             waiting.refresh();
 
             for op in ops.iter_mut().filter(|op| op.deadline <= now) {
@@ -398,9 +407,9 @@ impl Channel {
             }
         };
 
-        // Rare: `disk` includes how far the peer remembers this node's disk to have come, which can show that the node
-        // has started on an older copy. `on_disk_state` then returns false. The replies are discarded, so that they
-        // cannot complete a quorum together with a stale read from that disk.
+        // Rare: `disk` includes the last write of this node's disk that the peer knows of. If this node's disk lacks
+        // that write, the node has started on an old copy of it, and `on_disk_state` returns false. The replies are
+        // then discarded, so that they cannot complete a quorum together with a stale read from that disk.
         if !self.network.on_disk_state(self.node, &disk) {
             return None;
         }

@@ -50,9 +50,11 @@ impl Topology {
         let in_voter_regions = Vec::from_iter(
             self.members.iter().filter(|member| member.is_normal() && voter_regions.contains(&member.region())),
         );
-        // The voters stay in their regions only if that leaves them tolerant of a failure, in case they are so now. One
-        // voter needs one normal member there, and three or five voters need three. At bootstrap there are no voters,
-        // so the list is empty, and the lower bound of 1 makes `can_stay` false.
+        // The voters can stay in their regions only if enough normal members are left there:
+        //
+        // - 3 if there are three or five voters, so that they still tolerate a failure.
+        // - 1 if there is one voter.
+        // - 1 at bootstrap. No region has voters then, so the list is empty, and `can_stay` is false.
         let can_stay = in_voter_regions.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
 
         self.voters = if can_stay && !self.may_voters_move(down) {
@@ -117,7 +119,8 @@ impl Topology {
             }
         }
 
-        // Three voters in three regions survive the loss of any region. Five do not if most of them are in one region.
+        // Three voters in three regions survive the loss of any region. Five voters do not if one region has three of
+        // them, so then only three are kept.
         let has_one_region_majority = chosen.iter().any(|voter| count_in_region_of(voter, &chosen) > chosen.len() / 2);
         if self.can_survive_loss_of_region() && has_one_region_majority {
             // The members were picked from the regions in turn, so the first three are spread as widely as possible.
@@ -141,10 +144,11 @@ impl Topology {
 
     /// The members among which the final voters are chosen: the normal members of regions that have replica slots.
     fn final_voter_candidates(&self) -> Vec<&TopologyMember> {
-        // With one or two regions that have slots, the first gets all voters if it has three normal members. One region
-        // has the majority anyway, and a split only weakens it: with 3 + 2 voters, a cut link and one failure among the
-        // 3 would stop all decisions. Without regions, `places.first()` is `None`, which selects the members that have
-        // no region.
+        // With one or two regions that have slots, the first region gets all voters if it has three normal members. One
+        // region would have the majority anyway, and a split only weakens it: with 3 + 2 voters, a cut link and one
+        // failure among the 3 would stop all decisions.
+        //
+        // In a cluster without regions, `places.first()` is `None`, which selects the members that have no region.
         let in_first_region = Vec::from_iter(self.normal_members_in(self.places.first()));
         if !self.can_survive_loss_of_region() && in_first_region.len() >= FAULT_TOLERANT {
             return in_first_region;

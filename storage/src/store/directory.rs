@@ -16,10 +16,10 @@
 //! A directory can lack writes that the node has acknowledged, for two reasons:
 //!
 //! - Its engine is damaged. `quarantine` moves the engine aside, and `declare_lost` records the loss.
-//! - It is an *old copy*, such as a restored snapshot. Only the peers can reveal that. So each *start* of the node gets
-//!   a number, and so does each write of its engine, and the peers remember the latest of both. If they remember "start
-//!   3, write 70", but start 4 finds an engine that ends at write 60, the directory is an old copy. This file only
-//!   records those numbers.
+//! - It is an *old copy*, such as a restored snapshot. Only the peers can reveal that, so they remember how far the
+//!   node has come. Each *start* of the node has a number, and so does each write of its engine. If the peers remember
+//!   "start 3, write 70", but start 4 finds an engine that ends at write 60, the directory is an old copy. This file
+//!   only records those numbers.
 
 pub(super) mod copy_room;
 pub(super) mod disk_space;
@@ -167,7 +167,7 @@ impl DataDirectory {
     /// keys back. It is there for operators, who can [read](super::OldDisks) or delete it at any time. The record
     /// [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
     ///
-    /// That `open` also deletes earlier `left-…` folders, with the exception that `note_handed_over` describes.
+    /// That `open` also deletes earlier `left-…` folders, unless `note_handed_over` says otherwise.
     pub fn leave(&self) -> Result<(), DirectoryError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut folders = (now.as_secs()..).map(|seconds| format!("{LEFT_PREFIX}{seconds}"));
@@ -182,8 +182,8 @@ impl DataDirectory {
 
     /// Records that other nodes have all of this node's data. Call it before [`leave`](Self::leave).
     ///
-    /// This node's `left-…` folder will then hold nothing unique. So the next start keeps an earlier folder without
-    /// this record, which may have the only copies of some writes.
+    /// The next start then sets this node's files aside as usual, but keeps an earlier `left-…` folder whose node did
+    /// not hand over. That folder may have the only copies of some writes, whereas the new one has nothing unique.
     pub fn note_handed_over(&self) -> Result<(), DirectoryError> {
         self.put_record(HANDED_OVER_FILE, &true)
     }
@@ -194,7 +194,8 @@ impl DataDirectory {
         self.identity.lock().starts.clone()
     }
 
-    /// The number and storage instance of the current start. The node reports them to its peers once it serves.
+    /// Returns the number and the storage instance of the current start. The node reports them to its peers once it
+    /// serves.
     pub fn start(&self) -> NodeStart {
         let identity = self.identity.lock();
         let instance = identity.starts.instance().expect("opening the directory counted a start");
@@ -225,8 +226,8 @@ impl DataDirectory {
         files::read_sealed(&self.file(name))
     }
 
-    /// Records `published`, the number of the last write that the engine had when this start opened it. If a peer
-    /// remembers a higher one from the previous start, the directory is an old copy.
+    /// Records `published`, the number of the last write that the engine had when this start opened it (60 in the
+    /// example at the top). If a peer remembers a higher one from the previous start, the directory is an old copy.
     ///
     /// This changes only the identity in memory. It becomes durable with the next [`change`](Self::change), which every
     /// start makes before it serves.
@@ -256,10 +257,14 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Records that the directory may lack writes that this node once acknowledged. The node gets a new instance,
-    /// because a new write of the old instance could reuse the dot of a lost write, or seem to replace it. Its reads do
-    /// not count towards a quorum until it has been refilled. `aside` names the quarantined engine that may have the
-    /// missing writes.
+    /// Records durably that the directory may lack writes that this node once acknowledged. The node stays a member,
+    /// unlike one that the cluster declares lost.
+    ///
+    /// - It gets a new storage instance. A new write of the old instance could reuse the dot of a lost write, or seem
+    ///   to replace it.
+    /// - Its reads do not count towards a quorum until it has been refilled.
+    ///
+    /// `aside` names the quarantined engine that may have the missing writes, if there is one.
     pub(super) fn declare_lost(&self, aside: Option<String>) -> Result<(), DirectoryError> {
         let instance = new_instance()?;
         self.change(|identity| {
@@ -369,8 +374,9 @@ fn check_or_create_format(path: &Path) -> Result<bool, DirectoryError> {
         return Err(DirectoryError::NotOurs(path.into()));
     }
 
-    // `replace_with_room` is `replace` without the use of the reserve file for a full disk. If the write failed,
-    // `replace` could leave that file behind without a `FORMAT`, and the check above would refuse every later start.
+    // `files::replace` is not used here, because it also manages the file that reserves space for a full disk. If the
+    // write failed, that file could stay behind without a `FORMAT`, and the check above would refuse every later start.
+    // `replace_with_room` creates no such file.
     files::replace_with_room(&path.join(FORMAT_FILE), format_line(1).as_bytes())?;
     Ok(true)
 }

@@ -84,8 +84,7 @@ pub enum Candidacy {
 struct GroupRounds {
     /// The highest round that this node has promised.
     promised: Round,
-    /// The highest round whose promise is complete (step 3 above): all writes that were accepted from earlier rounds
-    /// are on disk.
+    /// The highest round whose promise is complete (step 3 above): the versions of earlier rounds are on disk.
     settled: Round,
     /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
@@ -135,9 +134,8 @@ pub(super) struct LeaderRounds {
 }
 
 impl LeaderRounds {
-    /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote
-    /// there before it has asked the other replicas. `now` is the time on the [steady](Store::steady) (monotonic)
-    /// clock.
+    /// Loads the promises. Also returns the partitions whose promises cannot be read. This node must not vote there
+    /// before it has asked the other replicas. `now` is the time on the [steady](Store::steady) (monotonic) clock.
     pub(super) fn load(engine: &dyn Engine, partitions: PartitionCount, now: Duration) -> (Self, Vec<PartitionId>) {
         let mut forgotten = Vec::new();
         let mut groups = Vec::with_capacity(usize::from(partitions.get()));
@@ -155,7 +153,7 @@ impl LeaderRounds {
         (Self { partitions, groups: groups.into() }, forgotten)
     }
 
-    /// The first token of a group that another node has named. Fails if there is no such partition.
+    /// The first ring position of the group's partition. Fails if there is no such partition, as a peer may name any.
     fn token(&self, group: LeaderGroup) -> Result<Token, StoreError> {
         if group.partition.0 >= self.partitions.get() {
             return Err(StoreError::Moved);
@@ -191,9 +189,9 @@ impl LeaderRounds {
         Ok(leading.round)
     }
 
-    /// Takes the sequence number for the next version in this round. The version's counter will be higher than `above`
-    /// and than the [sealed](Registers::seal) counter. Call it with the key locked, so that a later version of the key
-    /// has a higher number.
+    /// Takes the sequence number for the next version in this round. The version's counter will be higher than the
+    /// [sealed](Registers::seal) counter and than `above`, the highest counter that the key is known to have had. Call
+    /// it with the key locked, so that a later version of the key has a higher number.
     pub(super) fn next_sequence(&self, group: LeaderGroup, round: Round, above: u64) -> Result<u32, StoreError> {
         let rounds = &mut self.lock(group.partition)[index_of(group)];
 
@@ -240,8 +238,8 @@ impl LeaderRounds {
         Ok(())
     }
 
-    /// Returns an error unless a version that the leader of this round sends may be written. Call it after the write
-    /// was counted as in flight, so that a later promise waits for the write.
+    /// The check before a leader's version is *written*. Unlike `check_follows`, which is for reads, it does not need
+    /// the promise to be complete. Call it once the write counts as in flight, so that a later promise waits for it.
     pub(super) fn check_promise(
         &self,
         eligibility: &ReadEligibility,
@@ -312,9 +310,10 @@ impl Registers<'_> {
         self.core.serving.get().map_or(Round(0), |serving| serving.rounds.get(group).promised)
     }
 
-    /// Promises a round: from now on, no version of a lower round is written here. The promise is made once `done` was
-    /// called with success, and all returned writes [are done](crate::store::Store::are_done). Then call
-    /// [`complete_promise`](Self::complete_promise). Never waits.
+    /// Promises a round (step 1 above): from now on, no version of a lower round is written here. Never waits.
+    ///
+    /// Once `done` has reported success and the returned writes [are done](crate::store::Store::are_done), call
+    /// [`complete_promise`](Self::complete_promise).
     ///
     /// A node that may have forgotten its promises makes none to a [new](Candidacy::New) candidate. It could otherwise
     /// promise the same round to a second leader.
@@ -374,10 +373,10 @@ impl Registers<'_> {
     /// holds an election.
     pub fn note_leader(&self, group: LeaderGroup, round: Round, node: NodeId) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
+        // Only checks that the partition exists.
         serving.rounds.token(group)?;
         let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
 
-        // `token` above has only checked that the partition exists.
         let leads_itself = rounds.leading.is_some_and(|own| own.round == round);
         let follows_another = rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
         if leads_itself || follows_another {
@@ -441,7 +440,7 @@ impl Registers<'_> {
         submitted
     }
 
-    /// Notes that a promise has been made: everything from lower rounds is on disk.
+    /// Completes a promise (step 3 above): everything from lower rounds is on disk.
     pub fn complete_promise(&self, group: LeaderGroup, round: Round) {
         if let Some(serving) = self.core.serving.get() {
             let settled = &mut serving.rounds.lock(group.partition)[index_of(group)].settled;

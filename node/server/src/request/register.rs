@@ -58,7 +58,8 @@ struct ActionContext<'a> {
     /// The epoch of the topology for which the request was planned.
     planned: Epoch,
     trace: Option<&'a Trace>,
-    /// Takes the results of actions. It is bounded by the number of actions, which have one or two events each.
+    /// Takes the results of actions. Each comes with its action's *step* number, by which the state machine matches the
+    /// two. An action has at most two events, so the channel stays short.
     events: &'a UnboundedSender<(StepNumber, RegisterEvent)>,
 }
 
@@ -87,8 +88,9 @@ impl Driver {
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
 
-        // A leader with a lease answers a read by itself, and needs no state machine. If this node has no lease, the
-        // call clears `request.is_leased`, and may start an election in the background.
+        // A *lease* is a period in which no other leader can be elected. A leader that has one answers a read from its
+        // own copy, without the state machine. If this node has none, the call may start an election in the background,
+        // and clears `request.is_leased`, so that the read asks a majority.
         if let Some(answer) = self.read_leased(&mut request, &view) {
             let unconverted = self.check_unconverted(request.key.bucket(), request.n, rule.readable_since());
             return (Answered { result: unconverted.map(|()| answer), steps: None }, request);
@@ -100,8 +102,8 @@ impl Driver {
         let key = request.key.clone();
         let n = request.n;
         let deadline = request.deadline;
-        // The number of the last `rondo recover` that gave up a majority of the replicas of some keys. It is compared
-        // again after each event.
+        // `last_loss` changes when an operator gives up a majority of the replicas of some keys (`rondo recover`). That
+        // is rare. The loop compares it after each event, to notice such a loss during the request.
         let last_loss = view.topology().last_loss(n);
         let began = self.clock.now();
 
@@ -160,8 +162,9 @@ impl Driver {
                     steps.note_of_register(took, &event);
 
                     // If the request was forwarded, the leader may have failed it for lack of time. The state machine
-                    // would then turn to another replica, which does not help if all nodes are slow. So `compare` first
-                    // gets the nodes' response times, and extends the leader's time if the others are no quicker.
+                    // would then turn to another replica, which does not help if all nodes are slow. So `with_timings`
+                    // supplies the nodes' response times, and `compare` gives the leader more time if the others are no
+                    // quicker.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_timings(&view, |measure| register.compare(measure, now));
                     }
@@ -184,7 +187,8 @@ impl Driver {
         }
     }
 
-    /// Records in a client's write when this node first attempts it, so that a retry cannot apply it twice:
+    /// Stamps a client's write with the time of this node's first attempt, so that a second attempt cannot apply it
+    /// twice. A row keeps a *receipt* of each recent write, to recognise another attempt of it.
     ///
     /// 1. A leader fails without responding, and this node sends the write to the next leader.
     /// 2. That leader finds no receipt of the write in the row. But rows forget old receipts.
@@ -249,13 +253,15 @@ impl Driver {
         let &ActionContext { key, n, planned, trace, .. } = context;
 
         match action {
-            // Makes this node the leader. `above` is the highest round for which a replica has refused the request, and
-            // `failed_in` the highest in which it was tried. They rule out the rounds that are too old for it.
+            // Makes this node the leader. If the request was tried in round 4 (`failed_in`), and replicas refused it in
+            // favour of round 5 (`above`), this holds an election for round 6 or higher. No election is needed if this
+            // node has meanwhile won round 5 itself.
             RegisterAction::Elect { step, above, failed_in } => {
                 let deliver = context.deliverer(step);
                 self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
             }
-            // Records that a majority has the version `dot`, or a later one.
+            // Records that a majority has the version `dot`, or a later one, so that reads under a lease can rely on
+            // it. `confirmed_in` is the round in which a majority has confirmed it as the latest, or 0.
             RegisterAction::NoteVersion { dot, confirmed_in } => {
                 self.local.store().registers().note_version(key, dot, confirmed_in);
             }
@@ -305,7 +311,8 @@ pub(crate) fn without_replicas(n: ReplicationFactor, outcome: Outcome) -> Failur
     Failure::Unavailable { required: n.get() / 2 + 1, acked: 0, n: n.get(), outcome }
 }
 
-/// Whether a replica has to promise the round of a leader before it can serve it.
+/// Whether the store has refused a leader's message because this replica has not promised the leader's round yet. The
+/// submodule `acceptor` uses it.
 fn lacks_promise<T>(result: &Result<T, StoreError>) -> bool {
     matches!(result, Err(StoreError::NotPromised))
 }

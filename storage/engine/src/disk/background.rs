@@ -6,8 +6,9 @@
 //! active set --full--> waiting sets --flush--> new tables --merge--> deeper levels
 //! ```
 //!
-//! - The flush thread ([`flush_loop`]) writes the waiting sets to tables. It then releases the *segments* (files) of
-//!   the commit log that only had those rows.
+//! - The flush thread ([`flush_loop`]) writes the waiting sets to tables. Large values go to separate *value tables*,
+//!   to which the rows point. The thread then releases the *segments* (files) of the commit log that only had those
+//!   rows.
 //! - The compaction threads ([`merge_loop`]) each serve some keyspaces. They merge tables into deeper levels. They also
 //!   run a `Reclaimer`, which rewrites tables in which many rows are overwritten or deleted.
 //!
@@ -62,10 +63,11 @@ pub(super) fn flush_loop(core: &Core) {
         }
         release_log(core, &mut demand);
 
-        // Record whether the memtables are larger than the free space (an *overdraft*), which is rare. Deletes may then
-        // use the space that is set aside for the flush, because they make the flush smaller. This can be checked only
-        // between flushes: what a running flush has written would count twice, as used space and as part of the
-        // memtables.
+        // Record whether the memtables are too large to be flushed to the remaining disk space (an *overdraft*), which
+        // is rare. The engine then still accepts deletes, because they make the flush smaller.
+        //
+        // The check must run between flushes. What a running flush has written would count twice, as used space and as
+        // part of the memtables.
         core.measure_space();
         core.space.check_overdraft();
     }
@@ -74,9 +76,11 @@ pub(super) fn flush_loop(core: &Core) {
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
     // Publish the lowest table id that this flush can use, or `u64::MAX` while none runs. The `Reclaimer` leaves tables
-    // from that id on alone. It joins tables of large values into one that stands for their whole range of ids, and
-    // rows find their values by those ids. If it joined 7 and 9 while this flush still writes 8, the new table would
-    // claim the values of 8 without having them.
+    // from that id on alone. Otherwise this could happen:
+    //
+    // 1. The flush is still writing value table 8.
+    // 2. The `Reclaimer` joins the value tables 7 and 9. The result stands for the whole range of ids from 7 to 9.
+    // 3. Rows that point to table 8 look for their values there, and do not find them.
     core.flushing_from.store(core.table_set.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
@@ -200,7 +204,7 @@ fn compact_once(core: &Core, keyspace: Keyspace, reclaimer: &mut Reclaimer<'_>) 
     let rewriting = core.rewriting[keyspace as usize].lock();
     let has_merged = merges::step(core, keyspace);
     // A merge also removes overwritten and deleted rows. So if one has just run, the `Reclaimer` examines only the
-    // tables of large values.
+    // value tables.
     let has_reclaimed = reclaimer.step(has_merged);
 
     // A fair unlock hands the lock to a waiting erasure, which rewrites tables on another thread, before this thread

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Two kinds of object here are not records, but say how many records there should be: the *end line* of a dump, and
-//! the *envelope* around a page of etcd or DynamoDB.
+//! the *envelope*, which is the outer object around a page of records from etcd or DynamoDB.
 //!
 //! A *scanner* splits the file into *pieces*, and gives each a position. It returns an envelope after its records, with
 //! its array emptied:
@@ -147,9 +147,11 @@ impl JsonReader {
         self.completeness.why_incomplete()
     }
 
-    /// Parses a piece. Returns `None` for an end line or an envelope.
+    /// Parses a piece: decides its format, and then converts it to a key and a value. Returns `None` for an end line or
+    /// an envelope.
     ///
-    /// The piece has a `name` if it is a member of the object that `--records` points to.
+    /// A piece has a `name` only if `--records` points to an object. In `{"ann":{…},"bob":{…}}`, the names are `ann`
+    /// and `bob`.
     fn read_piece(
         &mut self,
         name: Option<String>,
@@ -186,7 +188,8 @@ impl JsonReader {
         }
 
         let record = match format {
-            // `--format consul --key namespace,key` keeps equal keys from different namespaces apart.
+            // An export has its own keys and values, so the next arm rejects `--key` and `--value`. This arm is the one
+            // exception: `--format consul --key namespace,key` keeps equal keys from different namespaces apart.
             Format::Consul if options.format.is_some() && !options.key.is_empty() && options.value.is_none() => {
                 let key = self.build_key(&fields, options)?;
                 RawRecord { key, ..exports::consul_record(&fields)? }
@@ -200,8 +203,8 @@ impl JsonReader {
             Format::Consul => exports::consul_record(&fields)?,
             Format::Dynamodb => self.read_dynamodb_item(&fields, piece.position, options)?,
             _ => {
-                // Plain JSON or a dump. The record must be in Rondo's own format, unless `--key` or `--value` says
-                // where its parts are, or it has a `name` that can be its key.
+                // Plain JSON or a dump. Without a `name`, `--key` or `--value`, the record must be *native*, as in
+                // `{"key":"a","value":1}`. With any of them, it can have any shape.
                 self.first_record.get_or_insert_with(|| text.into());
                 if name.is_none() && !options.has_key_or_value() {
                     return self.read_native(&fields, options);
@@ -262,6 +265,7 @@ impl JsonReader {
             (_, PiecePosition::Envelope) => Some(Format::Etcd),
             // Consul's records are recognised by their field `flags`, but the later ones need not have it.
             (_, PiecePosition::InArray) if self.format == Some(Format::Consul) => Some(Format::Consul),
+            // Otherwise the field names decide: `mod_revision` for etcd, `flags` for Consul, `Item` for DynamoDB.
             _ => exports::recognise(fields, position),
         }
     }
@@ -311,12 +315,14 @@ impl JsonReader {
         self.key_parts.join(&texts)
     }
 
-    /// Reads an object in Rondo's own format: a plain record, or any line of a dump. Returns `None` for an end line.
+    /// Reads a *native* object, one in Rondo's own format: `{"key":…,"value":…}`, or any line of a dump. Returns `None`
+    /// for an end line.
     fn read_native(&mut self, fields: &Fields<'_>, options: &ReadOptions) -> Result<Option<RawRecord>, String> {
         let must_be_dump = options.format == Some(Format::Dump);
 
         if native::is_end_line(fields) {
-            // A dump can be split into pages, each with an end line. `next` says that another page follows.
+            // A dump can be split into pages, each with an end line. `next` says that another page follows. Only with
+            // an explicit `--format dump` does a file that ends there count as incomplete.
             let has_next_page = must_be_dump && fields.read::<String>("next")?.is_some();
             self.completeness.see_end_line(has_next_page);
             self.completeness.compare_count(fields.read("count")?, "the end line");

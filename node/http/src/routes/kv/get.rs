@@ -12,8 +12,9 @@
 //!
 //! [`fetch`] is for other handlers that need only the versions, without admission or a [`Reply`].
 //!
-//! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first. But
-//! their size is known only once they have been read. Suppose that a key has 20 siblings of 1 MiB:
+//! Most reads take `get_plain`. `get_siblings` is for the rare key with *large siblings*: several versions with more
+//! than 64 KiB in all. A read must reserve memory for those first, but their size is known only once they have been
+//! read. Suppose that a key has 20 siblings of 1 MiB:
 //!
 //! 1. The first GET reads without a reservation (`get_plain`). The coordinator gives up when it sees their size, and
 //!    the read fails with [`ReadFailure::NeedsMemory`].
@@ -86,7 +87,7 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
 /// Why a read has no reply.
 pub(crate) enum ReadFailure {
     Failed(Problem),
-    /// The caller must reserve the memory for these siblings, and read again.
+    /// The key has large siblings of about this size. The caller must reserve memory for them, and read again.
     NeedsMemory(ExpectedSiblings),
 }
 
@@ -121,6 +122,8 @@ async fn get_plain(
 }
 
 /// Answers the GET of a key with large siblings. They count in the memory budget until the response is sent.
+///
+/// `siblings` holds no versions. It is only their expected size in bytes.
 async fn get_siblings(
     state: &HttpState,
     request: &ObjectRequest,
@@ -157,7 +160,8 @@ async fn get_siblings(
 
 /// Reads a key and builds the reply, for a single request or a batch line. Returns a 429 if too many reads are waiting.
 ///
-/// The caller has reserved the memory for these `siblings`. The default stands for no reservation.
+/// `siblings` is a size: the bytes of large siblings for which the caller has reserved memory. Its default, 0, means no
+/// reservation. `now` is when this attempt began.
 pub(crate) async fn read(
     state: &HttpState,
     request: &ObjectRequest,
@@ -184,14 +188,14 @@ pub(crate) async fn read(
         Err(failure) => return Err(failed(state, failure, request, RequestKind::Read).into()),
     };
 
-    // Learn from the size, for later reads. After an ordinary read, it goes into the estimate of how large responses
-    // are, which `get_plain` is admitted by. After a read with reserved memory, it updates this node's record of the
-    // keys that have large siblings, or removes the key from it.
+    // Learn from the size, for later reads.
     let bytes = read.object.values_bytes();
     if siblings == ExpectedSiblings::default() {
+        // An ordinary read. It feeds the estimate of a response's size, which the permit in `get_plain` counts.
         state.shared.in_flight.note_read(bytes, &request.client, now);
     } else {
-        // A write through another node may have resolved the siblings.
+        // A read with reserved memory. Remember the new size, or forget the key (`None`) if a write has meanwhile
+        // replaced its siblings.
         let are_still_large = ExpectedSiblings::of_versions(read.object.siblings.len(), bytes).is_some();
         sibling_sizes.note(&request.key, are_still_large.then_some(bytes));
     }
@@ -209,9 +213,9 @@ async fn reply(
 ) -> Result<Reply, Problem> {
     check_batch_order(request, &read).map_err(|failure| failed(state, failure, request, RequestKind::Read))?;
 
-    // A value that has expired here may have been renewed on a replica that was not read. The client does not get that
-    // value, so its next write must not replace it. So unless a majority was read, expired versions are taken out of
-    // the client's context.
+    // A value that looks expired may have been renewed on a replica that was not read. The client does not get that
+    // value, so its next write must not replace it. So unless a majority was read, `withhold_expired` takes the expired
+    // versions out of the context that the client gets.
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, request.context.as_ref());
 
@@ -380,8 +384,8 @@ fn read_request(state: &HttpState, request: &ObjectRequest) -> ReadRequest {
         n: request.bucket.first_n(),
         r: state.service().level(request.key.bucket(), &request.bucket, request.options.r),
         quorum: request.options.quorum,
-        // If the client has sent a context, the result must be at least that new. The driver derives `unsettled` from
-        // it.
+        // If the client has sent a context, the result must be at least that new. `unsettled` is filled in later, with
+        // the part of that context which some replica may not have seen yet.
         at_least: request.context.clone(),
         unsettled: None,
         siblings_bytes_max: None,

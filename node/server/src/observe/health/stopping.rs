@@ -50,7 +50,8 @@ pub(crate) struct MemberReports {
     pub(crate) findings: BTreeMap<NodeId, OwnFindings>,
 }
 
-/// Why requests cannot rely on a member. `describe` says what each case means.
+/// Why requests cannot rely on a member. `describe` says what each case means, and the table at the top of the file
+/// what such a member can still do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
     Lost,
@@ -140,7 +141,7 @@ struct StopScenario<'a> {
     stopping: NodeId,
     /// The other members on which requests cannot fully rely.
     troubles: BTreeMap<NodeId, Trouble>,
-    /// The regions in which some member is up.
+    /// The regions in which some member is up. The stopping member counts too.
     regions_up: BTreeSet<Option<&'a str>>,
 }
 
@@ -224,7 +225,8 @@ impl<'a> StopScenario<'a> {
     fn without_quorum(&self, bucket: Quorums) -> Vec<PartitionId> {
         let mut requests = self.default_requests(bucket);
 
-        // Any request can ask for a majority, whatever the bucket's own R and W are.
+        // Any request can ask for a majority, whatever the bucket's own R and W are, so a majority must remain too. The
+        // exception is a bucket whose R or W is `local-quorum`: only its own R and W are protected.
         if !uses_local_quorum(bucket) {
             for usage in [LevelUse::Read, LevelUse::Write] {
                 requests.push(RequestKind { usage, level: ConsistencyLevel::Quorum, site: ANY_SITE });
@@ -287,15 +289,13 @@ impl<'a> StopScenario<'a> {
     /// now, but would succeed once the other replicas have recovered.
     fn must_wait_for(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> bool {
         let quorum = self.quorum(bucket, partition, request);
-        // `quorum` describes the votes that the request needs, and `is_met_by` tests whether a set of replicas has
-        // them.
-        //
         // The request does not use the member: it is no replica, or is outside the site of a local quorum.
         if !quorum.counts(self.stopping) {
             return false;
         }
 
         // Even all other replicas together are too few, as with N=1 or W=all. There will never be a better moment.
+        // `is_met_by` tests whether the replicas that the closure selects would make the quorum.
         if !quorum.is_met_by(|replica| replica != self.stopping) {
             return false;
         }
@@ -325,6 +325,7 @@ impl<'a> StopScenario<'a> {
         }
     }
 
+    /// Which replicas such a request needs in a partition, for example any two of A, B and C.
     fn quorum(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> Quorum {
         let placement = bucket.placement(self.view, partition);
         Quorum::of(self.view.topology(), &placement, (request.usage, request.level), request.site)
@@ -333,8 +334,8 @@ impl<'a> StopScenario<'a> {
     fn can_read(&self, replica: NodeId, bucket: Quorums, partition: PartitionId) -> bool {
         match self.troubles.get(&replica) {
             None => replica != self.stopping,
-            // Such a replica still serves reads of the partitions whose data it has. `before` and `after` differ only
-            // while the bucket's N changes.
+            // Such a replica still serves reads of the partitions in which it has all data for this N (`is_trusted`).
+            // It has responded, so it has findings. `before` and `after` differ only while the bucket's N changes.
             Some(Trouble::Refilling | Trouble::CannotWrite) => {
                 let n = bucket.n.before.max(bucket.n.after).get();
                 self.survey.findings[&replica].is_trusted(partition.0, n)
@@ -373,6 +374,7 @@ impl Observer<'_> {
         let counts = self.used_groups(view).map(|group| (scenario.count_partitions(group.quorums), group.has_defaults));
 
         let worst = counts.max_by_key(|(partitions, has_defaults)| (partitions.below_quorum, *has_defaults));
+        // `counts` is never empty: if no bucket has properties of its own, the group with the defaults counts as used.
         let (partitions, _) = worst.expect("invariant: the defaults count unless another bucket does");
         partitions
     }
@@ -382,7 +384,8 @@ impl Observer<'_> {
         self.used_groups(view).map(|group| group.quorums).collect()
     }
 
-    /// The groups of buckets with the same replicas, R and W, without those that no client needs.
+    /// The groups of buckets with the same replicas, R and W. A group is *used* if one of its buckets has properties or
+    /// may have data. So the defaults are left out if, say, all data is in buckets that set N=5.
     fn used_groups(&self, view: &View) -> impl Iterator<Item = QuorumGroup> + use<> {
         QuorumGroup::all(self, view).into_iter().filter(|group| group.is_used)
     }
