@@ -18,7 +18,15 @@
 //!
 //! An *attempt* is one coordinator's try at a request. A node that is no replica of the key *forwards* the write to a
 //! replica, and to a second one if the first is silent. A client may retry too. So a write may be a duplicate of an
-//! earlier attempt. It then reads to find that attempt's *receipt*, the key's record of the request, unless W is 1.
+//! earlier attempt. Unless W is 1, it then reads a quorum first, to find that attempt's *receipt*: the key's record of
+//! the request.
+//!
+//! A receipt is found by the request's id, `write_id`. `RequestIdentity` holds the id, and copies it into the `Change`
+//! that goes to a store. It is one of:
+//!
+//! - a number derived from the client's `Idempotency-Key` (`is_chosen_by_client`);
+//! - a random number, which a write without that header gets when it is forwarded;
+//! - 0, for no id.
 //!
 //! The kind is decided when the write starts, and again only if it comes back from forwarding or its replicas change.
 
@@ -49,7 +57,7 @@ pub(super) struct WriteKind {
     /// Whether it is harmless if two replicas both carry out the write. False only for an increment without an
     /// `Idempotency-Key`.
     pub(super) is_repeatable: bool,
-    /// Whether a forwarded write may begin at any time before its deadline.
+    /// Whether this node, if the write was forwarded to it, may ignore the sender's time limit to begin.
     ///
     /// Usually n1 forwards a write to n2 with a short time limit to begin, and turns to n3 after it. The limit keeps a
     /// slow n2 from writing after n3. It is not needed if n2 is sure to find n3's receipt, and then does nothing.
@@ -150,7 +158,9 @@ impl WriteKind {
     }
 
     /// Whether the write can be forwarded as a *brief attempt*, which gives its coordinator very little time to begin.
-    /// A hung coordinator is then left early, but the next one may repeat the write.
+    ///
+    /// The forwarding node can then soon give up on a hung coordinator, and ask the next. But the first may have stored
+    /// the write already, so it must be harmless to carry it out twice.
     pub(super) fn suits_brief_attempt(&self) -> bool {
         // The second round is the resend that replaces versions which other replicas have reported. Without a majority,
         // a write that has run out of time would skip it, and so leave those versions as siblings.
@@ -214,7 +224,8 @@ impl OverwriteMark {
             return Self::None;
         }
 
-        // Readers never get a tombstone, and with last writer wins they get one version anyway.
+        // The mark only serves to hide siblings. A delete needs none, because readers never get a tombstone. Nor does
+        // last writer wins, where they get one version anyway.
         let could_be_sibling = change.value.is_some() && change.conflict == Conflict::Siblings;
         if !could_be_sibling {
             return Self::None;
@@ -296,8 +307,8 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
 
     match origin {
         // Another node has forwarded the write. Usually it promises that no other replica carries it out before
-        // `exclusive_until`. Zero is no promise: it has asked another replica before. Below cluster version 8, that is
-        // the only sign of an earlier attempt, because `is_repeated` cannot be sent.
+        // `exclusive_until`. Zero means no promise, because the sender has already asked another replica. Below cluster
+        // version 8, that is the only sign of an earlier attempt, because `is_repeated` cannot be sent.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
         // saves a round trip.
@@ -307,8 +318,8 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
 
 /// Whether this attempt does nothing if it finds the receipt of another attempt. It then needs no time limit to begin.
 ///
-/// With the limit, a read that takes longer than the forwarding node waits would make the write fail on one replica
-/// after the other.
+/// Dropping the limit matters if the first read is slow. Each replica in turn would finish that read after its limit,
+/// and refuse to write.
 fn is_stopped_by_receipt(change: &Change) -> bool {
     let Some(id) = change.request_id() else { return false };
 
@@ -326,8 +337,8 @@ fn is_stopped_by_receipt(change: &Change) -> bool {
     Metadata::is_chosen_by_client(id) || change.edit.is_some()
 }
 
-/// Whether two attempts have the effect of one. Two attempts to write a value leave one version. But an increment would
-/// count twice, unless it has an `Idempotency-Key`.
+/// Whether two attempts have the effect of one. If both store a value, readers get only one of the two versions. But an
+/// increment would count twice, unless it has an `Idempotency-Key`.
 fn is_repeatable(change: &Change) -> bool {
     if mutant("repeats increments") {
         return true;

@@ -39,8 +39,9 @@ impl Attempts {
     /// Records a failed attempt, moves to the next node, and waits until that may be tried. If there is no next
     /// attempt, returns the error of the whole request.
     pub async fn failed(&mut self, error: Error) -> Result<()> {
-        // A *series* numbers the client's writes, so that the replicas can forget a write once the next one arrives.
-        // But they must remember this one, to recognise its attempts as one write. So no next write may use the series.
+        // A *series* numbers a client's writes, and write 8 lets the replicas forget write 7. But two replicas may each
+        // apply an attempt of this write, and must remember it to recognise the two as one. So end the series: the
+        // client's next write uses another.
         if let Some(series) = self.series.get_mut() {
             series.end();
         }
@@ -49,6 +50,8 @@ impl Attempts {
         }
 
         // Give up if the error is not temporary (`may_pass`), or if a retry could apply the write twice.
+        // `self.maybe_applied()` says whether any attempt so far is in doubt, and `or_maybe_applied` adds that to the
+        // error.
         let could_apply_twice = self.maybe_applied() && !self.is_idempotent;
         if !error.may_pass() || could_apply_twice {
             return Err(error.or_maybe_applied(self.maybe_applied()));
@@ -88,10 +91,13 @@ impl Attempts {
         }
     }
 
-    /// Chooses what to report of a request that has failed, for callers such as `send_once` that want the HTTP response
-    /// itself. `Ok` is no success: it is the error response that says most. `Err` means that there is no such response.
+    /// Chooses the HTTP response to report for a failed request, for callers such as `send_once` that want it raw.
+    ///
+    /// `Ok` is no success: it holds the most informative error response (an `Answer`). `Err` means that there is no
+    /// response to report.
     pub(crate) fn error_response_for(&self, last_error: Error) -> Result<Answer> {
-        // An attempt in doubt says more than a later rejection, which may be the effect of that very attempt.
+        // An attempt in doubt says more than a later rejection. A retry may fail its condition only because that
+        // attempt was applied.
         let error = self.in_doubt.clone().unwrap_or(last_error);
         if error.maybe_applied() || !error.may_pass() {
             return error.0.answer.clone().ok_or(error);
@@ -118,7 +124,8 @@ impl Attempts {
 
     fn record_failure(&mut self, error: &Error) {
         // A `Delivery` is how far an attempt has got. In rising order: `Distrusted` (a bad certificate),
-        // `NotConnected`, `Silent` (nothing came back in time), and `Sent`.
+        // `NotConnected`, `Silent` (nothing came back in time), and `Sent`. `best_delivery` is the furthest of all
+        // attempts. From `Silent` on, the request `may_have_arrived`.
         self.best_delivery = self.best_delivery.max(error.0.delivery);
         self.postpone_current_node(error);
 
@@ -139,8 +146,8 @@ impl Attempts {
             self.nodes[self.current].connection = Some(Arc::new(connection));
         }
 
-        // A node that hangs must not use up the time that the others need, so it sits out a whole timeout. A client
-        // that checks nodes before it uses them takes the timeout of that check.
+        // A node that hangs must not use up the time that the others need, so it is not retried for a whole timeout.
+        // That is `check_timeout` if the client checks each node before it uses it, and otherwise `attempt_timeout`.
         let has_hung = was_silent && self.nodes.len() > 1;
         let timeout = self.settings.check_timeout.unwrap_or(self.settings.attempt_timeout);
         let extra_wait = if has_hung { timeout } else { error.0.retry_after };
@@ -172,7 +179,8 @@ impl Attempts {
                 }
             }
             Target::Member(member) => {
-                // Avoid a member that gave no description, or is not ready. With any other problem, it is serving.
+                // Avoid a member that has not described the error, or says that it is not ready. Any other description
+                // shows that it is serving requests.
                 if matches!(error.problem_name(), None | Some("not-ready")) {
                     member.avoid();
                 }
@@ -200,6 +208,7 @@ impl Attempts {
             return true;
         }
 
+        // `limit_counts_from` is zero, unless `restart_time_limit` has moved it.
         let time_used = self.began.elapsed() - self.limit_counts_from;
         let next_attempt_at = time_used.saturating_add(pause);
 
@@ -218,12 +227,12 @@ impl Attempts {
         }
 
         // The policy is `Once`, that of `Client::send_once`: each node gets one attempt, unless a node asks the client
-        // to come back later. A 429 is worth the whole wait.
+        // to come back later. After a 429 (`is_busy`), retries go on until the time limit.
         if self.failures().any(Error::is_busy) {
             return next_attempt_at > time;
         }
 
-        // Any other response with a `Retry-After` is worth a short wait.
+        // After any other response with a `Retry-After`, they go on for a short time only.
         if self.failures().any(|failure| !failure.0.retry_after.is_zero()) {
             return next_attempt_at > time.min(OUTAGE_WAIT_MAX);
         }

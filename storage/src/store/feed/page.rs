@@ -6,7 +6,8 @@
 //!
 //! 1. [`ChangeFeed::promise`] takes the stamp 100, and queues a durable promise that all later stamps are higher, even
 //!    after a restart.
-//! 2. The caller waits for the writes in flight. They include that promise, and the write with the stamp 98.
+//! 2. The caller waits for the writes in flight. They include the write with the stamp 98, and the write that stores
+//!    the promise.
 //! 3. [`ChangeFeed::page`] reads the entries. The page is complete up to 100, or up to its last entry if it is full.
 //!
 //! The *ledger* assigns the stamps and stores the promise. It also has a *record* for each bucket, which says from
@@ -14,8 +15,9 @@
 //! stamp:
 //!
 //! - `Write` and `Expiry` entries are in every page.
-//! - A `Copy` entry stands for a row that came from another replica without the time of its last change. A refill makes
-//!   very many, so they are read only for the partitions that the request names.
+//! - A `Copy` entry stands for a row that came from another replica, as in a refill, without its original stamp. There
+//!   can be very many, and the reader has usually got those changes from the other replicas. So a page has them only
+//!   for the partitions that the request names.
 //! - A `Mark` says that a partition has got copies. It lets a page list those partitions without reading the copies.
 //!
 //! A page also says what it may lack. If this disk has lost its entries up to the stamp 50, `since` is 50. A reader
@@ -84,7 +86,8 @@ pub struct FeedPage {
     /// The disk still has all its entries with a stamp above this one. Earlier ones may be lost or too old to be kept,
     /// although another replica may have them.
     pub since: u64,
-    /// Up to this stamp, all replicas of some keys may have lost writes. No other replica can make up for that.
+    /// Up to this stamp, all replicas of some keys may have lost writes. Unlike with `since`, no other replica can make
+    /// up for that, so a reader that resumes from before it has a gap.
     pub gap_upto: u64,
     /// The page has all changes up to this stamp, and the next request continues after it. If `has_more` is false, the
     /// page can also have some later changes, which the next page then repeats.
@@ -133,17 +136,17 @@ impl ChangeFeed<'_> {
         let ledger = &core.buckets.ledger;
         let retention = self.retention(request)?;
 
-        // `save` queues the ledger's state for the disk. This first call is for its side effect: it refreshes the
-        // ledger's copy of the engine's generation (see `StampPromise`), without which the engine could reject the next
-        // write.
+        // `save` queues the ledger's state for the disk, and returns the engine's *generation*, which rises with each
+        // failed write. This first call is for a side effect: the ledger learns the present generation. `record` may
+        // write, and the engine rejects a write that names an old one.
         let mut state = ledger.state.lock();
         state.save(core)?;
         // Creates the bucket's record if it is missing. It must exist before the stamp is chosen.
         state.record(core, &request.bucket, request.began_us)?;
 
         let now_us = core.clock.now_us();
-        // The promised stamp must reach the clock, the two floors of the request, and the time from which the feed
-        // keeps changes.
+        // The promised stamp must reach this disk's clock, the other members' stamps (`request.floor` and
+        // `request.agreed`), and the time from which the feed keeps changes (`after_us`).
         let accepted_floor = request.floor.min(now_us.saturating_add(DRIFT_US_MAX));
         let floor = accepted_floor.max(request.agreed).max(retention.after_us);
 
@@ -190,7 +193,8 @@ impl ChangeFeed<'_> {
         }
         page.changes.sort_by_key(|change| change.stamp);
 
-        // What the page may lack is determined last, because entries may have been lost or removed during the reads.
+        // Entries may have been lost or removed during the reads. So check the partitions a second time, and compute
+        // `since` only now.
         untrusted.extend(self.untrusted_partitions(request)?);
         page.untrusted = Vec::from_iter(untrusted);
 
@@ -211,7 +215,8 @@ impl ChangeFeed<'_> {
         Ok(page)
     }
 
-    /// Fails unless the bucket has a feed here, which began at the time that the request names.
+    /// The settings of the bucket's feed. Fails with `OtherGeneration` if this disk has no feed for the bucket, or one
+    /// that began at another time than the request names. That error is unrelated to the engine's generation.
     fn retention(&self, request: &FeedRequest) -> Result<Retention, StoreError> {
         let rule = self.core.buckets.gate(&request.bucket).rule;
         match rule.keep_changes {
@@ -230,6 +235,8 @@ impl ChangeFeed<'_> {
         }
 
         let partitions = self.core.partitions()?;
+        // Both checks apply to a whole partition, so any of its tokens will do. `is_trusted` means that no acknowledged
+        // write is missing here, and `accepts_read` that the partition has not moved since `planned`.
         let is_trusted = |partition: &PartitionId| {
             let (first_token, _) = partitions.tokens(*partition);
             self.core.is_trusted(first_token, &request.bucket) && self.core.accepts_read(first_token, request.planned)

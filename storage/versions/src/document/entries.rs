@@ -40,7 +40,9 @@ use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 /// A removed entry simply disappears. A *mark* is an entry that records what a write has done, so that a concurrent
 /// write or a merge can still tell.
 ///
-/// Most entries are of the kinds `Head`, `Object` and `Value`. The others are for counters and for rare races.
+/// Most entries are of the kinds `Head`, `Object` and `Value`. The others are for counters and for rare races, and
+/// nothing in this file depends on what they mean. Several concern *partial* PUTs: if Ann reads `{"count":1,"price":3}`
+/// and PUTs it back with the count 2, only the new count is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// Each write leaves a head, which holds the TTL ([`head`](super::head)). It stays until a later write has seen it,
@@ -50,11 +52,11 @@ pub(super) enum Kind {
     Deletion,
     /// Marks the write that has set a TTL. The TTL is in force until a later TTL or a delete removes this mark.
     TtlMark,
-    /// Marks a PUT that has stored only the values which its client has changed since its read. A concurrent removal of
-    /// an object then knows that it would leave only those values behind, as a fragment.
+    /// Marks a partial PUT. If Bob concurrently deletes Ann's document, only her `{"count":2}` would survive. The mark
+    /// lets a merge notice that.
     PartialPut,
-    /// Marks the last write that has removed any field. If a PUT's client has seen that write, a field in its body that
-    /// is not stored must be new, and not one that was removed after the client's read.
+    /// Marks the last write that has removed any field. Say Ann PUTs a field that the document lacks. If her read has
+    /// seen this mark, no field was removed since, so she has added that field, and has not merely sent it back.
     FieldRemoved,
     /// The user's metadata.
     Meta,
@@ -63,7 +65,8 @@ pub(super) enum Kind {
     /// Any other JSON value.
     Value,
     /// A value that may be stale, and so loses against any concurrent `Value`. It comes from a conditional restore of a
-    /// backup (V17), or from a PUT whose client may only have sent back what it had read.
+    /// backup (V17), or from a PUT for which the replica cannot tell whether the client has changed the value or merely
+    /// sent it back.
     Doubtful,
     /// The sum of one storage instance's increments of a [counter](super::counter). A storage instance is the id under
     /// which a node numbers its writes.
@@ -77,12 +80,11 @@ pub(super) enum Kind {
     Void,
     /// The sum of old tallies that were folded into one.
     Carry,
-    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired. Say a
-    /// counter expires at 10, and a replica that has missed the shorter TTL raises the tally to 11. The key's next
-    /// document then shows 1, not 11.
+    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired. Say the
+    /// total was 10, and a replica that has missed the shorter TTL raises it to 11. After the expiry only 1 counts.
     Ending,
-    /// Marks the removal of a whole object. A concurrent PUT that changes one member of the object then writes the
-    /// other members too, so that the object is whole again.
+    /// Marks the removal of a whole object. A concurrent partial PUT that changes one member of the object then writes
+    /// the other members too, so that the object is whole again.
     ObjectRemoved,
     /// Marks a conflict as resolved: a client has sent the winning value back in a PUT. The data is the dot of a losing
     /// value, which is not reported as a conflict any more.
@@ -175,6 +177,7 @@ impl Entry<'_> {
             return Err(EnvelopeError::Content("an entry with an invalid path"));
         }
 
+        // The data must be exactly this many varints. The arms that return are for the kinds with other data.
         let varint_count = match self.kind {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
@@ -217,7 +220,8 @@ pub(super) fn within<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entr
     &entries[range_within(entries, path)]
 }
 
-/// Whether there is a field at a path or below it for which `counts` holds. Callers use that to ignore expired fields.
+/// Whether there is a field at a path or below it that the predicate `counts` accepts. Callers use the predicate to
+/// ignore expired fields.
 pub(super) fn has_field(entries: &[Entry<'_>], path: &[u8], counts: impl Fn(&Entry<'_>) -> bool) -> bool {
     within(entries, path).iter().any(|entry| entry.kind.is_field() && counts(entry))
 }
@@ -278,7 +282,7 @@ impl Entries {
         self.iter().collect()
     }
 
-    /// The kind of an entry at this path. The entries must be sorted.
+    /// The kind of the entry at this path, or of any one of them if there are several. The entries must be sorted.
     pub(super) fn kind_at(&self, path: &[u8]) -> Option<Kind> {
         let index = self.slots.binary_search_by_key(&path, |slot| self.entry(slot).path).ok()?;
         Some(self.slots[index].kind)
@@ -323,7 +327,8 @@ impl Entries {
     }
 
     /// Encodes the entries. Each path is written without the prefix that it shares with the previous path. A dot is
-    /// written as the index of its actor in the context, and its distance from that actor's highest counter.
+    /// written as the index of its actor in the document's `context`, and its distance from that actor's highest
+    /// counter there.
     pub(super) fn put(&self, sink: &mut impl Sink, context: &CausalContext) {
         let actors: SmallVec<_, 4> = context.actors().collect();
         sink.put_varint(self.len() as u64);

@@ -5,8 +5,9 @@
 //! 3. Bob reads `a` at n2, and deletes it. His context covers only the second attempt.
 //! 4. n1 returns with the first attempt, and `a` would be back.
 //!
-//! Each attempt has left a receipt, so after the merge the row has two receipts with one request id. One of their
-//! versions is gone, and the merge therefore removes the other: whatever replaces one attempt replaces both (V11).
+//! Each attempt has left a *receipt* in the row, with the request's id and the attempt's dot. So after the merge the
+//! row has two receipts with one request id. One of their versions is gone, and the merge therefore removes the other:
+//! whatever replaces one attempt replaces both (V11).
 //!
 //! As long as neither attempt is replaced, the object keeps both. One is in `siblings`, where readers see it, and the
 //! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
@@ -56,7 +57,8 @@ impl Object {
             return true;
         }
 
-        // The three cases are those of `receipts_with`.
+        // As in `receipts_with`, the later version of a register wins. Equal counters, as in every eventual bucket,
+        // mean that a merge joins the receipts.
         let own_counter = self.context.highest(ActorId::REGISTER);
         let other_counter = other.context.highest(ActorId::REGISTER);
         match own_counter.cmp(&other_counter) {
@@ -72,6 +74,8 @@ impl Object {
             return;
         }
 
+        // `receipts.duplicates()` yields, for each request with several attempts, the receipts of those attempts.
+        //
         // An attempt whose version is gone was replaced by a client. The rare exception is a *superseded* attempt,
         // whose version was dropped in favour of another attempt of the same request, as happens below.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
@@ -106,13 +110,12 @@ impl Object {
     /// If each of the two objects has replaced all versions of the other, returns the latest version, which the merge
     /// must keep. `None` in all but rare cases.
     ///
-    /// Such a cycle arises if two replicas apply attempts of the same two requests in opposite orders, because
-    /// replacing one attempt replaces them all. There are two guards against an empty result:
+    /// Say this object holds only `a` and has replaced `b`, while `other` holds only `b` and has replaced `a`. Such a
+    /// *cycle* can arise if two replicas apply the same two requests in opposite orders. The key must not end up empty,
+    /// because no client has deleted it. Two guards see to that, depending on what shows the cycle:
     ///
-    /// - This function, if each object's context already covers the versions of the other. The ordinary merge of
-    ///   siblings would then leave nothing, although no client has deleted the key.
-    /// - `drop_replaced_duplicates`, if the versions survive that merge, and only the receipts show that they are
-    ///   replaced.
+    /// - The contexts, as in this example: this function, before the siblings are merged.
+    /// - Only the receipts: `drop_replaced_duplicates`, after both versions have survived that merge.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
         let is_cycle = other.has_replaced_all_of(self) && self.has_replaced_all_of(other);
         if !is_cycle {
@@ -144,11 +147,10 @@ impl Object {
         version_dots.chain(edit_dots)
     }
 
-    /// Takes a version and its duplicates out of a context that goes to a client, so that the client's next write does
-    /// not replace a version that it has not seen.
+    /// Takes a version and its duplicates out of a context, so that a write with that context does not replace them.
     ///
-    /// The duplicates must go too, because replacing any one attempt replaces them all. For a document, the whole
-    /// context is cleared.
+    /// The duplicates must go too, because replacing any one attempt replaces them all. A document shows all its writes
+    /// as a single version, so withholding that version clears the whole context.
     pub fn withhold(&self, dot: Dot, context: &mut CausalContext) {
         if self.is_document() {
             *context = CausalContext::default();
@@ -158,7 +160,7 @@ impl Object {
         }
     }
 
-    /// Moves the duplicates back into `siblings`, so that an operation applies to all versions.
+    /// Moves the duplicates back into `siblings`, so that an update or a merge applies to all versions.
     pub(super) fn rejoin_duplicates(&mut self) {
         if !self.duplicates.is_empty() {
             self.siblings.extend(self.duplicates.drain(..));
@@ -188,8 +190,8 @@ impl Object {
     /// Whether readers get another version of the same request instead of this one.
     ///
     /// The choice depends only on the set of versions, so all replicas agree. The latest renewal wins, and only then
-    /// the highest rank: a client may have renewed one duplicate while the other was on an absent replica, and its new
-    /// TTL must not be lost.
+    /// the latest write (`rank`): a client may have renewed one duplicate while the other was on an absent replica, and
+    /// its new TTL must not be lost.
     fn has_better_duplicate(&self, version: &Sibling) -> bool {
         let precedence = |version: &Sibling| (version.metadata.renewed_us, version.rank());
         self.siblings.iter().any(|other| other.is_duplicate_of(version) && precedence(other) > precedence(version))

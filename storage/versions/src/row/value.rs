@@ -27,7 +27,8 @@
 //!
 //! # Two rare kinds of write
 //!
-//! - A write with `further_versions` stores several siblings in one step. They are *beside* its own version.
+//! - A write with `further_versions` stores several siblings in one step, to load a key from a dump. They are *beside*
+//!   its own version.
 //! - If a blind overwrite has missed a version at another replica, its coordinator writes it again, to replace that
 //!   version. This is its *second round*, and `findings.first_round` has its first dot.
 
@@ -76,9 +77,9 @@ pub(super) fn write(
 
     let size_before = SizeBeforeWrite::measure(row, change, facts);
 
-    // Keep the context for the response compact. A storage instance has one counter for all keys, so its dots in this
-    // key may be 10 and then 25. No version of the key has the dots in between, so the context can cover 11 to 25 as
-    // one range.
+    // From here on, `seen` is only for the response. Keep it compact. A storage instance has one counter for all keys,
+    // so its dots in this key may be 10 and then 25. No version of the key has the dots in between, so the context can
+    // cover 11 to 25 as one range.
     //
     // That needs a row with all of the instance's writes of this key. A replica has them, and its `knows_after` is 0. A
     // fallback removes the writes that it has delivered, so it only knows those above the counter `knows_after`, and
@@ -224,7 +225,8 @@ fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change)
     }
 }
 
-/// Stores the receipts that the client's context cites, for versions that have not reached this replica (V14).
+/// Stores the receipts that the client's context cites, for versions that have not reached this replica (V14). May also
+/// add to `seen`.
 ///
 /// A context can carry (*cite*) the receipts of the versions that its client has read. They are needed here:
 ///
@@ -254,14 +256,15 @@ fn keep_cited(
         }
         reached("cited receipts");
 
+        // The version that another attempt of the cited request has stored here.
         if let Some(duplicate) = row.written_as(cited.id) {
             seen.insert(duplicate.dot);
         }
 
-        // The receipt of a write with the dot n1:25 normally implies that n1 still had all its earlier writes of the
-        // key, those with a counter above `knows_after`. If n1 was a fallback, it may have removed some, and a citation
-        // does not say whether it was. So `knows_after` is set to 24, which implies nothing. Receipts store that field
-        // from cluster version 11 on (`has_fallback_receipts`).
+        // Say n1 has applied one request as n1:20, and again as n1:25. The second receipt displaces the first if n1
+        // still had the first write then. Its `knows_after` tells: n1 had all its writes above that counter. A citation
+        // lacks the field, and n1 may have been a fallback that had removed n1:20. So assume the least, 24, which
+        // displaces no receipt. Receipts store the field from cluster version 11 on (`has_fallback_receipts`).
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
@@ -292,7 +295,8 @@ fn with_expired(
             continue;
         }
 
-        // `stable.expired_us` is the time by which all replicas agree that a version has expired.
+        // `stable.expired_us` is a past time as of which all replicas agree on what has expired. It lags behind
+        // `now_us`.
         let all_agree = version.has_expired(facts.stable.expired_us);
         let quorum_agrees = needs_room && change.knows_quorum();
         if all_agree || quorum_agrees {
@@ -315,8 +319,8 @@ fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &W
     // If two replicas have different TTLs for a version, a merge keeps the one with the higher `renewed_us`.
     // `row.renew` raises that number, to at least `renewed_us_min`:
     //
-    // - From cluster version 8 on (`keeps_receipts`), it just counts the renewals. A renewal has read a quorum, so its
-    //   count exceeds that of every acknowledged renewal.
+    // - From cluster version 8 on (`keeps_receipts`), it is no time, despite its name, but counts the renewals. A
+    //   renewal has read a quorum, so its count exceeds that of every acknowledged renewal.
     // - Before version 8, it is the time of the renewal.
     let renewed_us_min = if facts.keeps_receipts(row) { 0 } else { facts.now_us };
 
@@ -336,7 +340,8 @@ fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &W
 fn first_counter(row: &Object, change: &Change, facts: &WriteFacts<'_>) -> u64 {
     match change.findings.first_round {
         // Only the counter is stored, so both dots must have the same actor. They differ if the node has picked a new
-        // storage instance in between, after a failed commit.
+        // storage instance in between, after a failed commit. It is stored only from cluster version 8 on
+        // (`keeps_receipts`).
         Some(first) if first.actor == facts.actor && facts.keeps_receipts(row) => first.counter,
         _ => 0,
     }
@@ -375,8 +380,9 @@ struct SizeBeforeWrite {
     bytes: usize,
     /// The size of the values up to which this write may add a sibling.
     bytes_max: usize,
-    /// The context of all versions, and their receipts. A refusal gives them to the client, whose next write then
-    /// replaces all siblings. `None` if this write cannot exceed a limit.
+    /// What a client needs to resolve the siblings: a context that covers them all, and the receipts that it cites. A
+    /// refusal gives both to the client, whose next write then replaces all siblings. `None` if this write cannot
+    /// exceed a limit.
     resolving: Option<(CausalContext, Citations)>,
 }
 

@@ -71,11 +71,12 @@ struct Watcher {
     active_turn: Option<ActiveTurn>,
     /// What the last catch-up has sent, so that the same events are not sent again when they arrive live.
     recently_sent: Option<RecentlySent>,
-    /// Set if a replica was down when the client caught up from the change feed.
+    /// Rare: set if a replica was down when the client caught up from the change feed.
     ///
-    /// Say the catch-up got only to the id 150, with the subscription at 200. Then this is 200, and live events all
-    /// carry the id 150, so that a client that resumes does not skip that replica's changes. The subscription's id
-    /// passes 200 once the replica is back, and the watcher then catches up again.
+    /// 1. The node's live events are at the id 200, and stay there while the replica is down. The catch-up gets only to
+    ///    150, because that replica may have later changes that the others lack. This field becomes 200.
+    /// 2. Live events go to the client with the id 150, so that it does not skip those changes if it resumes.
+    /// 3. The replica returns, and the live events pass 200. The watcher catches up again, from 150.
     id_held_until: Option<u64>,
     /// When the bucket was last converted between eventual and linearizable, as of the beginning of this watch. Another
     /// conversion ends the watch.
@@ -108,6 +109,8 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     let options = RondoHeaders::read(&HeaderMap::new())?.request_options(&query, &properties, state.limits())?;
 
     let prefix = query.get("prefix").unwrap_or_default().to_owned();
+    // In a grouped bucket, a prefix such as `ann/` selects one group. Its keys share their replicas, so the watch
+    // depends only on those.
     let group = KeyGroup::of_prefix(&bucket, &prefix).map(KeyGroup::token);
     let subscription = subscribe(state, &bucket, group).await?;
 
@@ -121,7 +124,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         values: if query.has("values") { Some(spelling(&parts.headers)) } else { None },
         sent_ahead: HashMap::new(),
         is_of_group: group.is_some(),
-        // A subscription is provisional if too few replicas are up to read the bucket's change feed. It does without.
+        // Rare: if most replicas of a group are down, its subscription does without the bucket's change feed.
         is_provisional: subscription.is_provisional(),
     };
     let watcher = Watcher {
@@ -207,12 +210,13 @@ fn parse_position(name: &str, text: &str) -> Result<WatchPosition, Problem> {
 impl Watcher {
     /// Opens the response, and sends a resuming client what it has missed since `after`.
     async fn begin(&mut self, subscription: &Subscription, after: Option<WatchPosition>) -> Result<(), Stopped> {
-        // The first bytes tell the client that every later write will be reported.
+        // The subscription is already running, so this first message tells the client that every later write will be
+        // reported.
         self.send_comment("watching").await?;
         let Some(after) = after else { return Ok(()) };
 
         // Converting a bucket to another mode changes every ETag, so a client that resumes from before the conversion
-        // gets a gap. A change feed reports that gap by itself.
+        // gets a gap. With a change feed, the catch-up (`send_missed`) finds that gap by itself.
         let has_change_feed = self.has_change_feed();
         // An id is a time in microseconds, so it can be compared with the end of the conversion.
         let has_missed_conversion = self.converted_us.is_some_and(|converted_us| after.id < converted_us);

@@ -1,12 +1,15 @@
 //! Chooses the *witnesses* of a watch: the members whose logs of writes it depends on.
 //!
 //! Each member logs the writes that it stores, and a watch reads those logs. It covers a *scope*: a whole bucket, or
-//! one partition of it. When witnesses are silent, the watch has two separate questions. With six witnesses and W = 2:
+//! one partition of it. Say it has six witnesses, and W = 2, so each acknowledged write is in at least two logs
+//! (`writes_min`):
 //!
-//! - May it miss a write? Yes, once `writes_min` witnesses are silent, here two. An acknowledged write is on at least
-//!   that many, so with one silent, another log still has it.
-//! - Should this node serve the watch at all? Yes, while enough witnesses respond (`are_enough`), here three. With
-//!   fewer, this node counts as cut off, and the client should try another one.
+//! ```text
+//! silent witnesses   the watch
+//! 0 or 1             misses nothing, because another log has each write
+//! 2 or 3             goes on, but may miss a write that only the silent ones have
+//! 4 or more          is not served here: fewer than half respond (`are_enough`), so this node counts as cut off
+//! ```
 //!
 //! Two kinds of member do not count, so that their silence does not disturb the watch:
 //!
@@ -48,7 +51,8 @@ impl Witnesses {
 
     /// The witnesses of a scope. With regions or `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, scope: &WatchScope, bucket: &Bucket) -> Self {
-        // `n` is the bucket's N as the topology has it: `n.before` and `n.after`, which differ only while N changes.
+        // `first_n` is the N with which the bucket was created, and the topology records later changes. The result has
+        // `n.before` and `n.after`, which differ only while N is changing.
         let n = view.replication(&scope.bucket, bucket.first_n());
         let replicas = fewest_replicas(view, n, bucket);
 
@@ -60,8 +64,9 @@ impl Witnesses {
             _ => Self::all(replicas / 2 + 1),
         };
 
-        // `r.count` is `None` for a level that depends on sites, such as `local-quorum`. A sloppy read needs only one
-        // real replica, because fallbacks make up the rest.
+        // Only a watch of one partition of an eventual bucket has a `reads_min`. `r.count` turns R into a number, or
+        // `None` for a level that depends on sites, such as `local-quorum`. A sloppy read needs only one real replica,
+        // because fallbacks make up the rest.
         let reads_min = match bucket.quorum {
             _ if scope.is_whole() || bucket.is_linearizable() => None,
             QuorumKind::Strict => bucket.r.count(bucket.n).map(usize::from),
@@ -73,8 +78,9 @@ impl Witnesses {
 
     /// The fewest members that an acknowledged write is on, in whichever site it was made.
     ///
-    /// It differs from `writes_min` only if there are far members. Say `local-quorum` needs two replicas in this site,
-    /// and one in another. Then `writes_min` is 2, but this is 1.
+    /// It differs from `writes_min` only if the watch leaves out the members of other sites (`far`), because
+    /// `writes_min` then considers only this site. Say `local-quorum` needs two replicas in this site, and one in
+    /// another. Then `writes_min` is 2, but this is 1.
     pub(super) fn writes_min_anywhere(view: &View, scope: &WatchScope, bucket: &Bucket) -> usize {
         // `of` leaves out other sites only if reads are local, so pretend that they are not.
         let with_global_reads = Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() };
@@ -87,7 +93,8 @@ impl Witnesses {
         let own_site = site(topology, view.this());
         let is_near = |node: &NodeId| site(topology, *node) == own_site;
 
-        // This site is enough if reads are local too, and it has a replica of every partition.
+        // This site is enough if reads use `local-quorum` too (`is_local`), and the site has a replica of every
+        // partition. `read_set` has the replicas that serve a partition's reads.
         let mut placements = view.partitions().all().map(|partition| view.placement_of(partition, n));
         if bucket.is_local() && placements.all(|placement| placement.read_set().iter().any(is_near)) {
             let far = topology.members().iter().map(|member| member.id).filter(|node| !is_near(node)).collect();
@@ -101,7 +108,8 @@ impl Witnesses {
     }
 
     /// Whether this node can serve a watch while `count` out of `all` witnesses respond. It needs half of them, or as
-    /// many as a read. The watch may still miss writes, which `writes_min` decides.
+    /// many as a read. This does not say that the watch is complete: it may miss writes once `writes_min` witnesses are
+    /// silent.
     pub(super) fn are_enough(&self, count: usize, all: usize) -> bool {
         2 * count >= all || self.reads_min.is_some_and(|min| count >= min)
     }
@@ -123,7 +131,7 @@ fn fewest_replicas(view: &View, n: Replication, bucket: &Bucket) -> usize {
     let lowest_n = n.before.min(n.after).min(bucket.n);
     let replicas = usize::from(lowest_n.get()).min(view.topology().members().len());
 
-    // If replica slots are assigned to regions, a key has at most as many replicas as there are slots.
+    // If replica slots (`places`) are assigned to regions, a key has at most as many replicas as there are slots.
     let replica_slots = view.topology().places();
     if replica_slots.is_empty() { replicas } else { replica_slots.total().min(replicas) }
 }

@@ -1,8 +1,11 @@
 //! The calls by which the node reads and extends the store's stable contexts.
 //!
-//! A partition's stable context covers the writes that every replica has seen. A covered write that is missing here
-//! counts as deleted or replaced (S7), so a context may only be in force while this node has all rows of the partition.
-//! A context grows in two ways:
+//! A partition's stable context covers the writes that every replica has seen (its field `seen`). Say it covers n1's
+//! writes up to 500, and a late hint brings the value n1:5, for which this node has no row. Then the value must have
+//! been deleted and reaped, so it is dropped (S7). That reasoning needs all rows of the partition, so a context is only
+//! *in force* while this node has them.
+//!
+//! In this file, "context" alone always means a stable context. It grows in two ways:
 //!
 //! - The replicas agree on a new one (`antientropy/src/stability.rs`). Nodes report up to which counter each storage
 //!   instance has written, say n1:500 ([`Stability::counters_used`], [`Stability::counters_seen`]). Then the replicas
@@ -33,8 +36,8 @@ use crate::store::{Stability, StoreCore, StoreError, WriteCallback};
 use crate::versions::{ActorId, CausalContext, Dot, StableContext};
 
 impl Stability<'_> {
-    /// Removes from a client's context the writes that every replica of the key has seen, as far as this node knows. A
-    /// read need not look for those writes, whose row may have been reaped.
+    /// Removes from a client's causal context the writes that the key's stable context covers, and returns the rest. A
+    /// read need not look for the removed writes, whose row may have been reaped.
     #[must_use]
     pub fn unsettled(&self, key: &Key, mut context: CausalContext) -> CausalContext {
         if let Some(serving) = self.core.serving.get() {
@@ -61,9 +64,10 @@ impl Stability<'_> {
 
     /// Prepares for the copy of a partition from a replica that has seen all of `context`.
     ///
-    /// Until [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no
-    /// write beyond that context. Such an object may have been deleted and reaped at the source, and this node cannot
-    /// tell until the copy is complete.
+    /// Say the context covers n1:5, and a hint brings that value during the copy. It may have been deleted and reaped
+    /// at the source, or it may just not be copied yet. So until [`accept_copies`](Self::accept_copies),
+    /// [`merge`](crate::store::Store::merge) refuses objects that have no write beyond the context. The copy brings
+    /// those that are alive.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
         if let Some(serving) = self.core.serving.get() {
             serving.stable.partition(partition).write().add_expected(context);
@@ -72,6 +76,9 @@ impl Stability<'_> {
 
     /// Sets this node's replica slot in each partition, among the replicas that serve reads. `None` means that it is
     /// not one of them. Call it whenever a topology is installed.
+    ///
+    /// A bucket with N replicas uses the first N slots. In slot 3, counted from 0, the partition's context applies to a
+    /// bucket with N = 5, but not to one with N = 3.
     pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
         let Some(serving) = self.core.serving.get() else { return };
         for (partition, slot) in places {
@@ -89,8 +96,8 @@ impl Stability<'_> {
     /// The highest counter of each storage instance in the objects of a partition. `None` until the partition's Merkle
     /// tree is built.
     pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
-        // The Merkle tree has the counters of the stored objects, and the stable context those of the reaped ones.
-        // Including the context also passes it on to replicas that have a smaller one.
+        // The Merkle tree has the counters of the stored objects, and the stable context those of the reaped ones. The
+        // next context is agreed from these counters, so a replica with a smaller one then catches up.
         let mut seen = self.context(partition).seen.clone();
         if mutant("forgets deletes when n grows") {
             seen = CausalContext::default();
@@ -116,8 +123,8 @@ impl Stability<'_> {
     /// Extends the stable contexts of these partitions (S7). The new contexts are first made durable, and are in force
     /// once `done` is called with success.
     ///
-    /// It fails if this node has lost rows of one of the partitions, or has given one up, after the moment `since`. If
-    /// it returns an error, `done` is not called.
+    /// It fails if this node has lost rows of one of the partitions, or has given one up (a *reset*), after the moment
+    /// `since`. If it returns an error, `done` is not called.
     pub fn join(
         &self,
         contexts: Vec<(PartitionId, StableContext)>,
@@ -149,8 +156,9 @@ impl Stability<'_> {
         // such a request would look like a new write. So `removed_receipts` records up to which time receipts may be
         // gone, and the store refuses retries of older requests.
         //
-        // `save` adds those times to the same batch. A restart that found a context without them would have to assume
-        // that any receipt is gone, and refuse all retries of earlier requests.
+        // `save` passes the closure the rows with those times, which go into the same batch. A restart that found a
+        // context without them would have to assume that any receipt is gone, and refuse all retries of earlier
+        // requests.
         self.core.writes.removed_receipts.save(|times| {
             batch.extend(times);
             Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, on_written)?)
@@ -166,7 +174,8 @@ impl Stability<'_> {
 
         let mut expected = Vec::new();
         for &partition in partitions {
-            // Skip a partition that is still waiting for a refill, because it may lack rows.
+            // Skip a partition that is still waiting for a refill, because it may lack rows. `trusts_token` is false
+            // for every ring token of such a partition.
             let (first_token, _) = stable.count.tokens(partition);
             if !self.core.recovery.eligibility.trusts_token(first_token) {
                 continue;

@@ -5,13 +5,14 @@
 //!
 //! 1. It is dropped if the client has not asked for its key or its kind. A *gap*, which has an empty key and says that
 //!    writes may be missing, is never dropped.
-//! 2. `reader` reads its key, if the client wants values, or if the event may be outdated. That is so for an expiry,
-//!    and for an entry of one replica's change feed.
+//! 2. `reader` reads its key, if the client wants values, or if the event is an expiry or an entry of a change feed.
+//!    Those come from one replica, which may have missed a later write.
 //! 3. It is sent, unless it would tell the client nothing new.
 //!
-//! Each event carries an *id*, from which the client can resume. Usually that is the client's whole *position*. But
-//! while a replica is down, the id stays behind, because that replica may have earlier changes. The position then also
-//! has a cursor, which says how far the client has read the other replicas' change feeds.
+//! A client resumes from its *position*. Usually that is just the *id* of its last event, a time up to which it has all
+//! changes. Say replica C has been down since 100, and the client has got the others' changes up to 200. The id stays
+//! at 100, because C may have changes after that. The position then also has a cursor, which records the progress to
+//! 200.
 //!
 //! Reading a key can find later writes than its event:
 //!
@@ -48,8 +49,9 @@ impl Watcher {
         let mut positions = positions.into_iter();
 
         while !remaining.is_empty() {
-            // Read the keys of the first `count` events concurrently, as far as they need a read. That can wait a long
-            // time for the rate limits of the bucket or token, so notice a disconnect meanwhile.
+            // `read_first_keys` takes as many events as it can handle at once, `count`, and reads those of their keys
+            // that need it. That can wait a long time for the rate limits of the bucket or token, so notice a
+            // disconnect meanwhile.
             let (count, reads) = tokio::select! {
                 biased;
                 read = self.reader.read_first_keys(remaining) => read,
@@ -61,8 +63,8 @@ impl Watcher {
                 // If the watch follows a change feed, a failed read ends the response. The client resumes from an
                 // earlier id, and gets the key once it can be read.
                 //
-                // Any other watch sends the event with the error. So does a *provisional* watch, whose bucket has a
-                // feed that it cannot use at present.
+                // Any other watch sends the event with the error. That includes the rare *provisional* watch, which
+                // does without its bucket's feed because most replicas of its keys are down.
                 let follows_feed = has_change_feed && !self.reader.is_provisional;
                 if follows_feed && reads.get(&event.key).is_some_and(Result::is_err) {
                     return Err(Stopped::Ended);
@@ -70,7 +72,8 @@ impl Watcher {
                 self.send_event(event, position, &reads).await?;
             }
 
-            // Forgets the keys in `sent_ahead` whose events have now arrived.
+            // `sent_ahead` has the keys for which a read has given the client a later write than its event. This
+            // forgets those whose later events were among `ready`, so that nothing is left to skip.
             self.reader.note_passed(ready);
             remaining = later;
         }
@@ -131,7 +134,8 @@ impl Watcher {
 
     /// Sends the text of an event or a comment. It must have the id of the current position, and end in a blank line.
     pub(super) async fn send(&self, mut piece: Bytes) -> Result<(), Stopped> {
-        // If the client has got further than its id says, add a `resume` field before the blank line.
+        // Rare: the position has a cursor, because a replica is down. The id alone would lose that progress, so add the
+        // whole position as a `resume` field, before the blank line.
         if self.position.is_beyond_id() {
             let without_blank_line = &piece[..piece.len() - 1];
             let resume = format!("resume: {}\n\n", self.position);
