@@ -1,10 +1,9 @@
 //! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
 //!
-//! A [`ReplicaPair`] tells what two nodes have in common, for anti-entropy and for the copying of a partition in a
-//! move. That depends on the bucket. Each partition has an ordered list of replicas, and a bucket is stored on the
-//! first N of them. With the list A, B, C, D, E, the nodes A and D share the partition, but only its keys in buckets
-//! with an N of 4 or more. So a method about a partition uses the largest N of any bucket, and one about a row uses the
-//! N of the row's bucket.
+//! [`ReplicaPair`] answers the first question, for anti-entropy and for the copying of a partition in a move. The
+//! answer depends on the bucket. Each partition has an ordered list of replicas, and a bucket is stored on the first N
+//! of them. With the list A, B, C, D, E, the nodes A and D share only the keys in buckets with an N of 4 or more. So a
+//! method about a partition uses the largest N of any bucket, and one about a row uses the N of the row's bucket.
 //!
 //! While a partition moves, there are two senses of being a replica. If F replaces C in a bucket with N = 3:
 //!
@@ -24,8 +23,8 @@
 //! | Is the peer in the read set? | | `is_owned_by_peer` |
 //! | Do both take writes, and must the peer copy it? | | `hands_over_row` |
 //!
-//! The store keeps no inner levels of a partition's Merkle tree. The digest of any subtree is the XOR of its leaves.
-//! `Roots` collects the roots with which a round begins, and `digests` computes the lower levels.
+//! The digests are at the end of the file: `Roots` has the roots of the partitions' Merkle trees, with which a
+//! comparison begins, and `digests` computes the lower levels.
 
 use rondo_ring::{
     Epoch, FirstN, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View,
@@ -46,12 +45,12 @@ pub struct ReplicaPair<'a> {
     pub view: &'a View,
     /// The other node.
     pub peer: NodeId,
-    /// Returns a bucket's first N, from before any *resize* (a change of its N). The view records the resizes, and so
-    /// can compute the present N from it.
+    /// A function from a bucket's name to its *first N*: the N that it had before any *resize* (a change of N). The
+    /// view records the resizes, and so can compute the present N from it.
     pub n: &'a (dyn Fn(&str) -> FirstN + Send + Sync),
     /// The largest N of any bucket.
     pub n_max: ReplicationFactor,
-    /// A number that changes whenever the N of any bucket changes.
+    /// Not an N, but a number that changes whenever the N of any bucket changes.
     pub replication: u64,
 }
 
@@ -91,14 +90,15 @@ impl ReplicaPair<'_> {
         }
 
         // Is either node a receiver? Even a node in the read set can be one. If the list A, B, C, D becomes A, B, D, C,
-        // then D already has the buckets with N = 4, but must copy those with N = 3. If a repair delivered those rows
-        // before the copy did, they would count as new writes, for example in watches.
+        // then D already has the buckets with N = 4, but must copy those with N = 3. Repairs stay out of that, because
+        // rows that they delivered before the copy did would count as new writes, for example in watches.
         let nodes = [self.peer, self.view.this()];
         if self.view.topology().handovers(partition).iter().any(|handover| nodes.contains(&handover.receiver)) {
             return true;
         }
 
-        // Both nodes take writes. So one that is outside the read set is a new replica, and its copy is not complete.
+        // The caller has checked that both nodes take writes. So one that is outside the read set is a new replica, and
+        // its copy is not complete.
         !nodes.iter().all(|node| placement.read_set().contains(node))
     }
 
@@ -108,11 +108,11 @@ impl ReplicaPair<'_> {
             && self.takes_writes(self.view.this(), partition, self.n_max)
     }
 
-    /// Whether a node is anywhere in the partition's list of replicas, before or after a move. The *table* is these
-    /// lists for all partitions. Such a node may copy the partition, or be copied from.
+    /// Whether a node is anywhere in the partition's list of replicas, before or after a move. Such a node may copy the
+    /// partition, or be copied from. The *table* is these lists for all partitions.
     ///
-    /// Unlike `shares`, this also covers positions beyond the largest N: the lists are lengthened before a bucket's N
-    /// rises, and shortened long after it falls.
+    /// The lists can be longer than the largest N: they are lengthened before a bucket's N rises, and shortened long
+    /// after it falls. With the list A, B, C, D, E and no N above 3, E is in the table, but `shares` nothing.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
 
@@ -123,6 +123,7 @@ impl ReplicaPair<'_> {
             n_before = topology.n();
         }
 
+        // A bucket with the widest N would be written to the whole list, so ask about such a bucket.
         let n_widest = n_before.max(topology.goal().n()).max(topology.n());
         self.takes_writes(node, partition, n_widest)
     }
@@ -153,9 +154,9 @@ impl ReplicaPair<'_> {
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
         let Some(replicas) = self.placement(row) else { return false };
 
-        // A peer in the read set normally has the row already. The rare exception is a bucket whose number of replicas
-        // changes (`may_fill_old_replicas`). If N falls from 5 to 3, a write on C, D and E would be left on C alone. So
-        // A and B, which stay, copy from all old replicas too.
+        // Normally the row is needed only by a peer outside the read set. The rare exception is a bucket whose number
+        // of replicas changes (`may_fill_old_replicas`). If N falls from 5 to 3, a write on C, D and E would be left on
+        // C alone. So A and B must copy from the old replicas, although they are in the read set.
         let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
         is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
@@ -185,8 +186,8 @@ impl ReplicaPair<'_> {
     /// Whether the cluster has forgotten the other node: the topology lists it neither as a member nor as a recent
     /// former member (G26).
     ///
-    /// This is rare, and happens if the decision that admitted the node was lost. Before such a node removes its rows,
-    /// it offers them to all replicas, including the new replicas of a move.
+    /// This is rare, and happens if the decision that admitted the node was lost. It matters for `takes_row`: before
+    /// such a node removes its rows, it offers them to all replicas, including the new replicas of a move.
     pub(crate) fn is_peer_forgotten(&self) -> bool {
         self.view.topology().is_stranger(self.peer)
     }
@@ -295,9 +296,10 @@ impl Roots {
 
 /// Computes the digests that a `DigestRequest` asks for. `None` if there is no tree, or the request does not fit it.
 ///
-/// A request names some subtrees by their `depth` and their indexes at that depth (`nodes`), and asks for the digests
-/// `below` levels further down. For example, in a tree with 1,024 leaves, the root with `below` = 6 gives 64 digests of
-/// 16 leaves each.
+/// The store keeps only the leaves of a tree, and the digest of a subtree is the XOR of its leaves. The request `group`
+/// names some subtrees by their `depth` and their indexes at that depth (`nodes`, which are tree nodes and not
+/// members). It asks for the digests `below` levels further down. For example, in a tree with 1,024 leaves, the root
+/// with `below` = 6 gives 64 digests of 16 leaves each.
 pub(crate) fn digests(store: &Store, group: &DigestRequest) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
     let height = leaves.len().ilog2();

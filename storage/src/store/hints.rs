@@ -19,11 +19,11 @@
 //!   disk that is nearly full, no hint is stored.
 //! - **H4** A hint is removed only if it still is the version that its target has acknowledged.
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may exist, including hints that are
-//!   being removed. A tombstone may be removed only if no older hint exists.
+//!   being removed. Tombstones wait for all older hints, which could bring deleted values back.
 //!
-//! A new hint is first *admitted* (`admit_hint`), which counts it in the ledger and enforces H3, and then queued for
-//! the engine. If no hint can be kept, the store notes an *omission* for the target, so that anti-entropy sends it the
-//! write instead.
+//! A new hint is first counted in the ledger (`admit_hint`), which enforces H3, and then queued for the engine
+//! (`queue_hints`). If no hint can be kept, the store notes an *omission* for the target, so that anti-entropy sends it
+//! the write instead.
 
 mod account;
 mod ledger;
@@ -119,7 +119,7 @@ impl Hints<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
         let core = self.core;
-        // `room` says how full the disk may be for this write: a delete may use its reserve, and a value may not.
+        // `room` says how full the disk may be for this write. Only a delete may use the reserved space.
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
         // A condition refers to the data of the replicas, which a fallback does not have. `Distrusted` is the error of
@@ -136,7 +136,7 @@ impl Hints<'_> {
         access.gate.check_kind(change)?;
         // Clients may not write while the bucket is being converted.
         access.gate.check_author(&change.metadata)?;
-        // A linearizable bucket has no hints.
+        // A linearizable bucket has no hints. `None`: the write brings no object whose generation must be checked.
         access.gate.check(Writer::Eventual, None)?;
 
         let stored = core.stored_hints(&access, key, &core.with_known_targets(targets), IoMode::Blocking)?;
@@ -153,13 +153,16 @@ impl Hints<'_> {
         let findings = ReadFindings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
-        // A replica keeps all that it writes, so its new dot can cover all its earlier counters for the key. A fallback
-        // cannot claim that:
+        // A replica keeps all that it writes, so the clock of its new version can *cover* (claim to have seen) all its
+        // earlier counters for the key. A fallback cannot claim that:
+        //
         // 1. It writes `x` with the counter 10, delivers the hint, and removes it.
         // 2. It writes `y` with the counter 25, for a client that has not seen `x`.
         // 3. If `y` covered 10, the replicas would drop `x` as replaced.
-        // So the write covers only counters above `hints_forgotten_upto`. It also uses a separate storage instance, so
-        // that this node does not cover its dots if it later becomes a replica of the key.
+        //
+        // So the write covers only counters above `hints_forgotten_upto`, which `remove` has raised to 10 or more. The
+        // *session* holds that limit, and the storage instance that makes the dot. A fallback uses a separate instance,
+        // so that this node does not cover these dots if it later becomes a replica of the key.
         let fallback_session = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let knowledge = KeyKnowledge::of(core, key)?;
         // `facts` is all that the write needs besides the object, such as that session and the time.
@@ -215,7 +218,7 @@ impl Hints<'_> {
     }
 
     /// Takes disk space for the hint of a write that this coordinator has stored itself, and returns whether there was
-    /// any. Unlike `admit_hint`, this does not touch the ledger. It does not wait for the disk.
+    /// any. It stores nothing and does not touch the ledger, so it does not wait for the disk.
     ///
     /// No client waits for such a hint, so it must fit into the *room for copies*: the disk space for repairs, which
     /// runs out before that for clients' writes. Otherwise the write is left to anti-entropy.
@@ -257,8 +260,8 @@ impl Hints<'_> {
         self.account.oldest(partitions, partition)
     }
 
-    /// While the hints are closed, every new hint is refused as if there were no room. The hints that were admitted
-    /// before are already counted in [`targets`](Self::targets).
+    /// Closes or reopens the hints. A node closes them when it is drained or leaving. Every new hint is then refused as
+    /// if there were no room. Those that were admitted before are already counted in [`targets`](Self::targets).
     pub fn set_closed(&self, is_closed: bool) {
         self.account.is_closed.store(is_closed, Ordering::SeqCst);
     }
@@ -300,7 +303,8 @@ impl StoreCore {
         rows
     }
 
-    /// Admits a hint with this envelope for each of the targets, or for none of them.
+    /// Admits a hint with this envelope for each of the targets, or for none of them. `stored` has the old hints of the
+    /// targets, and may have those of other nodes too.
     fn admit_all_hints(
         &self,
         key: &Key,
@@ -417,7 +421,8 @@ impl StoreCore {
     /// Reads the stored hint in a row, or the write of it that is still queued. An unreadable hint counts as none,
     /// since it could never be delivered. Its loss is recorded like a removal (`forget_hint`).
     fn stored_hint(&self, access: &KeyAccess<'_>, row: &Bytes, mode: IoMode) -> Result<Option<StoredHint>, StoreError> {
-        // `latest_row` finds a write that is queued but not yet in the engine.
+        // `latest_row` finds a write that is queued but not yet in the engine, and `latest.object` is its row value.
+        // This `generation` is the engine's, not the bucket's: it changes when a write fails, which voids the queue.
         let found = match (access.stripe.latest_row(row, access.session.generation), mode) {
             (Some(latest), _) => Ok(Some(latest.object)),
             (None, IoMode::NonBlocking) => {

@@ -11,7 +11,8 @@
 //! the default N to 5, `carts` keeps N=3, and the buckets that have set nothing get N=5.
 //!
 //! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
-//! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
+//! those with which the cluster was bootstrapped. The entry also has `compatibility`, the release whose behaviour the
+//! cluster presents to clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl Defaults {
 
     /// The defaults of a cluster that was bootstrapped with these properties, and has never changed them.
     pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
-        // `first_default` keeps the default N of the bootstrap when `n` changes later. `bucket.first_n()` returns it.
+        // `n` may change later, so `first_default` keeps the default N of the bootstrap.
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
@@ -97,7 +98,8 @@ impl Defaults {
         self.compatibility.unwrap_or_else(|| topology.compatibility())
     }
 
-    /// The defaults with which the cluster was bootstrapped.
+    /// The defaults with which the cluster was bootstrapped. `first_n().n()` is the default N of that time, as
+    /// `bootstrapped` has recorded it.
     pub(crate) fn at_bootstrap(&self) -> Bucket {
         let quorum = ConsistencyLevel::Quorum;
         Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, strict: None, ..Bucket::clone(&self.bucket) }
@@ -171,8 +173,8 @@ impl Defaults {
         current: &Bucket,
         fields: &Map<String, Value>,
     ) -> Result<Bucket, Vec<FieldError>> {
-        // `given` is the request without its resets. Nothing is reset in a linearizable bucket, so there a `null` stays
-        // in `given`.
+        // `given` is the request without its resets. A linearizable bucket does not follow the defaults, so there a
+        // `null` is no reset, and is validated like any other value.
         let is_reset = |name: &str| fields.get(name) == Some(&Value::Null) && !current.is_linearizable();
         let mut given = fields.clone();
         given.retain(|name, _| !(Self::FIELDS.contains(&name.as_str()) && is_reset(name)));
@@ -198,7 +200,8 @@ impl Defaults {
 
         let mut bucket = base.changed(&given)?;
         // N is known now, so a level that was reset gets the default for that N. This matters if the other level was
-        // given: the bucket then owns both, and `applied_to` leaves them alone.
+        // given: the bucket then owns both, and `applied_to` leaves them alone. The step is skipped if the request
+        // makes the bucket linearizable, because it then has no R or W.
         if bucket.mode == current.mode {
             if is_reset("r") {
                 bucket.r = self.level_for(bucket.n, self.bucket.r);
@@ -208,14 +211,14 @@ impl Defaults {
             }
         }
 
-        // A client can give R or W as `strong`: at least a majority, and enough to overlap the other level. The other
-        // level may just have changed, so `strong` is resolved again.
+        // A client can give R or W as `strong`: at least a majority, and enough to overlap the other level. `changed`
+        // has resolved it to a level, but the step above may have changed the other one, so it is resolved again.
         bucket.resolve_strong(&given);
 
-        // Two kinds of bucket cannot follow the default N: a linearizable one, because its N cannot be resized, and one
-        // with a numeric R or W of its own, which is only right for one N. A linearizable bucket always uses a
-        // majority, so it has no levels of its own.
+        // A linearizable bucket always uses a majority, so it has no levels of its own.
         let has_own_levels = has_own_levels && !bucket.is_linearizable();
+        // Two kinds of bucket cannot follow the default N: a linearizable one, because its N cannot be resized, and one
+        // with a numeric R or W of its own, which is only right for one N.
         let needs_own_n = bucket.is_linearizable() || (has_own_levels && has_a_number(&bucket));
         if needs_own_n && is_reset("n") {
             let allowed = "a number, if the bucket is linearizable, or if its r or w is a number";
@@ -231,14 +234,19 @@ impl Defaults {
         Ok(self.applied_to(bucket))
     }
 
-    /// The first N that an empty bucket with these properties gets.
+    /// The *first N* that an empty bucket with these properties gets: the N from which its later changes of N start.
     ///
-    /// When the N of a bucket with data changes, a *resize* moves the data, and the topology records the new N. The
-    /// catalogue keeps the bucket's *first N*, from which its resizes start:
+    /// When the N of a bucket with data changes, a *resize* moves the data. The topology records the resizes, and
+    /// computes a bucket's present N from them and from its first N. Say the cluster was bootstrapped with N=3, and the
+    /// default is 5 by now:
     ///
-    /// - `FirstN::Own(n)`: the bucket is resized by itself.
-    /// - `FirstN::Default(n)`: it takes part in the resizes of the default N. `n` is always the default with which the
-    ///   cluster was bootstrapped, even if that has changed since. `self.bucket.first_n()` returns this.
+    /// ```text
+    /// the bucket            first N      takes part in
+    /// follows the default   Default(3)   the resizes of the default N, including that from 3 to 5
+    /// has set n=5           Own(5)       only its own resizes
+    /// ```
+    ///
+    /// `self.bucket.first_n()` is that `Default(3)`.
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
         // A linearizable bucket cannot be resized, so a resize of the default N must not include it.
         if bucket.is_linearizable() {
@@ -251,8 +259,8 @@ impl Defaults {
         if !bucket.state.has_own_n || equals_unchanged_default { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
     }
 
-    /// Makes the present N of an empty bucket its first N, so that it needs no resize. `state.first_default` records
-    /// whether that is the default's.
+    /// Gives an empty bucket its first N, so that it needs no resize. `state.first_default` is the 3 of `Default(3)`.
+    /// If it is `None`, the first N is the bucket's own.
     pub(crate) fn give_first_n(&self, bucket: &mut Bucket) {
         bucket.state.first_default = match self.first_n_of(bucket) {
             FirstN::Default(n) => Some(n),
@@ -260,7 +268,8 @@ impl Defaults {
         };
     }
 
-    /// Returns the defaults with these fields changed, in a cluster with these replica slots.
+    /// Returns the defaults with these fields changed. `places` are the replica slots of the regions, which are only
+    /// remembered for `are_chosen_for`.
     pub fn changed(&self, fields: &Map<String, Value>, places: &ReplicaSlots) -> Result<Self, Vec<FieldError>> {
         let mut fields = fields.clone();
         let compatibility = match fields.remove(Self::COMPATIBILITY) {

@@ -1,4 +1,4 @@
-//! Drives the voters' decisions on the topology: this node votes, proposes, and stores what was decided.
+//! Runs this node's part in deciding the topology: it votes, proposes, and stores what was decided.
 //!
 //! The topologies form a *chain*, in which each is decided by one run of Paxos among the voters of the previous one.
 //! The rules are in `gossip/src/consensus/decisions.rs`. The membership task calls [`Member::tick_topology`] on every
@@ -6,7 +6,7 @@
 //! force. A vote is durable before it is sent, and a topology is durable before this node uses it.
 //!
 //! One voter, the *driver*, proposes ordinary changes, from the reports that the members send it. If a majority of the
-//! voters is lost, all remaining members decide together instead, in a *recovery*.
+//! voters is lost or cannot vote, all remaining members decide together instead, in a *recovery*. That is rare.
 //!
 //! A decided topology passes through three places on this node, each of which can be ahead of the next:
 //!
@@ -16,8 +16,13 @@
 //! in_force            used by requests
 //! ```
 //!
-//! In rare cases a node starts on an old copy of its disk, and may have forgotten how it voted. It is said to *lack
-//! votes*, and abstains (G14). `assess_disk` and `propose_if_due` deal with that.
+//! A node that starts on an old copy of its disk may have forgotten how it voted, and could break a Paxos promise. It
+//! cannot tell that by itself, so it *abstains* from voting after every start (G14). The other members then report
+//! which of its starts they remember, and `assess_disk` takes the result:
+//!
+//! - Usually the disk is the latest. `confirm_disk` lets the node vote.
+//! - Rarely, it is an old copy. `distrust_disk` sets the durable flag `lacks_votes`, which overrides any confirmation.
+//!   The node votes again only once a new topology is decided without it, which `propose_if_due` brings about.
 //!
 //! [`TopologyChain`] has the state, and `Member` is the membership task that owns it and does the I/O.
 //! `store::<TopologyVotes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a
@@ -90,17 +95,14 @@ pub(super) struct TopologyChain {
 
     /// The disk's record of this node's starts, as of the last `assess_disk`.
     ///
-    /// It serves to notice an old copy late:
-    ///
-    /// 1. This node starts on an old copy. The only member that remembers a later start is away, so nothing shows that.
-    /// 2. That member returns and reports, and the store changes its record. Nothing else does so while the node
-    ///    serves.
-    /// 3. `assess_disk` finds that the store's record differs from this one.
+    /// The store changes its record while the node serves only if it finds that the disk is an old copy. That happens
+    /// if the only member that remembers a later start was away, and reports late. So `assess_disk` compares the
+    /// store's record with this one.
     starts: StartHistory,
     /// The epoch of the topology that the disk had when this process started.
     first_epoch: Epoch,
-    /// Whether this node may have voted before its disk turned out to be an old copy. It is assumed to if the topology
-    /// had advanced beyond `first_epoch` by then.
+    /// Whether this node may have voted before its disk turned out to be an old copy. That is assumed if any topology
+    /// after `first_epoch` had come into force by then.
     has_voted_with_old_disk: bool,
 
     /// When the disk had been checked, so that this node could serve. `None` until then.
@@ -110,13 +112,15 @@ pub(super) struct TopologyChain {
     /// The nodes that have responded to a request of this process about the topology.
     informants: BTreeSet<NodeId>,
 
+    /// When this node next proposes a topology without changes, if it still abstains.
     next_renewal: Duration,
     /// No proposal begins before this time, because the last one found no majority.
     next_proposal: Duration,
     /// The pauses after proposals without a majority.
     backoff: Backoff,
 
-    /// The last conflict between two recoveries that was logged.
+    /// The last conflict that was logged. A `Conflict` means that two groups of members have each made a recovery of
+    /// their own, which only an operator can resolve.
     logged_conflict: Option<Conflict>,
     /// The recovery that this node has proposed, until the proposal ends.
     proposed_recovery: Option<PendingRecovery>,
@@ -189,16 +193,18 @@ impl TopologyChain {
 
     /// Whether other members may have a different topology under the same epoch.
     ///
-    /// Say this node has voted for topology 8, was restored from an older disk, and has helped to decide another
-    /// topology 8 before it found out. The next decision leaves a single topology, and also clears `lacks_votes` (G26).
+    /// 1. This node votes for topology 8, and is then restored from an older disk.
+    /// 2. The disk is confirmed by mistake, and the node helps to decide another topology 8.
+    /// 3. It finds out that the disk is old. This returns true from now on.
+    /// 4. The next decision leaves a single topology, and also clears `lacks_votes` (G26).
     pub(super) fn may_have_forked(&self) -> bool {
         self.has_voted_with_old_disk && self.decisions.state().lacks_votes
     }
 
     /// Updates whether this node trusts its disk to have all its votes, on the topology and on the catalogue.
     ///
-    /// `starts` is the disk's current history of starts. `reported` are the members that have told this node everything
-    /// that they remember of its disk.
+    /// `starts` is the disk's current history of starts. `reported` are the members that have told this node which of
+    /// its starts they remember.
     pub(super) fn assess_disk(
         &mut self,
         starts: StartHistory,
@@ -215,8 +221,8 @@ impl TopologyChain {
             }
         }
 
-        // Every start waits for this before the node votes. The disk is confirmed once all members that are not down
-        // have reported, including a majority of the voters.
+        // The usual end of the abstention after a start: all members that are not down have reported, including a
+        // majority of the voters. A node that `lacks_votes` goes on abstaining despite this.
         if self.decisions.have_enough_reported(reported, &self.down) {
             self.decisions.confirm_disk();
             if let Some(catalogue) = catalogue {
@@ -231,16 +237,17 @@ impl TopologyChain {
             return;
         }
 
-        // Voters that lack votes abstain until there is a new decision. If the remaining voters are no majority, an
-        // ordinary proposal can never be decided, so all members decide together (G14).
+        // Rare: so many voters have been abstaining for a while that the rest are no majority. They wait for a new
+        // decision, which no ordinary proposal can reach. So this proposes a recovery that changes nothing, and that
+        // all members decide together (G14).
         if self.needs_recovery_of_votes(now) {
             self.decisions.recover_votes(&facts.down, now);
             return;
         }
 
-        // A node that lacks votes may vote again once it learns a decision that was made after its start, because it
-        // cannot have voted on the one after that. `renew` proposes a topology without changes, to bring such a
-        // decision about. It does nothing unless this node abstains.
+        // `renew` does nothing unless this node abstains. If it does, and knows topology 7, it proposes an unchanged
+        // topology 8 for the other voters to decide. Its forgotten votes can be on 8, but not on 9, so it may vote
+        // again once 8 is decided.
         if now >= self.next_renewal {
             self.next_renewal = now + RENEWAL_INTERVAL;
             self.decisions.renew();
@@ -298,6 +305,7 @@ impl TopologyChain {
     /// Sets the time of the next proposal. The pause grows with each proposal that finds no majority.
     fn on_outcome(&mut self, outcome: &Outcome<Topology>, now: Duration) {
         match outcome {
+            // `Unconfirmed` is a recovery to which some member has not agreed.
             Outcome::NoMajority | Outcome::Unconfirmed(_) => {
                 self.next_proposal = now + self.backoff.next_pause();
             }

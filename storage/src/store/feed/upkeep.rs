@@ -24,10 +24,12 @@
 //! | `Mark` | A partition has such copies. | no |
 //!
 //! Each bucket's feed has a `Record`, which says how far it is tidied, and after which stamp (`since`) its entries are
-//! complete. The *ledger* holds these records and assigns the stamps.
+//! complete. The *ledger* holds these records and assigns the stamps. The feed's rows share `Keyspace::Names` with
+//! those for listings.
 //!
-//! The store runs a `Job` in *passes*. `take_due` chooses what the next pass works on, if anything. `page` is then
-//! called until `cursor.read` returns no more rows, and `postpone` is called if a page fails.
+//! The store runs a `Job` in *passes*, each over one range of rows. `take_due` chooses the next range, if any. `page`
+//! is then called until `cursor.read` returns no more rows, and `postpone` is called if a page fails. The cursor
+//! remembers where a page has ended, so `cursor.read` uses its `from` only for the first page.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -50,14 +52,14 @@ use crate::store::{RowPart, Store, StoreCore, StoreError};
 
 /// The time between two rounds of [`Tidy`] through the buckets.
 const PAUSE_SECONDS: u64 = 10;
-/// How old an entry must be, in µs, before `Tidy` removes the earlier entries of its key. By then all entries before it
-/// have left the engine's queue and can be read.
+/// How old an entry must be, in µs, before `Tidy` removes the earlier entries of its key. By then all entries with
+/// lower stamps have left the engine's write queue, so the pass cannot overlook one.
 pub(super) const SETTLED_US: u64 = 5_000_000;
 
 /// Follows the store's index of expiry times, once a second, and adds an entry for each value that has expired.
 ///
-/// Its position, `ledger.expiries_noted_us`, is only in memory. After a restart it begins with all expired values that
-/// are not dropped yet, so their expiries can get a second entry.
+/// `ledger.expiries_noted_us` is the time up to which it has done so, and is only in memory. After a restart the job
+/// begins with all expired values that are still stored, so their expiries can get a second entry.
 #[derive(Default)]
 pub(in crate::store) struct NoteExpiries {
     next_pass_second: u64,
@@ -117,7 +119,7 @@ impl Job for NoteExpiries {
         // 2. A reader is served up to the stamp 40, and would never come back for 30.
         //
         // To prevent that, a reader first waits for the writes in flight. So this batch counts as in flight before it
-        // takes its stamps. The closure could refuse it, and `|| true` never does.
+        // takes its stamps. The closure is a condition for entering, and this batch has none.
         let _in_flight = store.writes.in_flight.enter(|| true);
         let mut batch = Batch::new();
         for (key, expired_us, object) in expired {
@@ -126,11 +128,11 @@ impl Job for NoteExpiries {
             batch.push(entries.put_change(EntryKind::Expiry, stamp, key.key(), object, Some(expired_us)));
         }
 
-        // `cursor.generation` makes the engine refuse the batch if any write has failed since the pass began, because
-        // what the pass has read may then be lost.
         if batch.is_empty() {
             return Ok(());
         }
+        // `cursor.generation` makes the engine refuse the batch if any write has failed since the pass began, because
+        // what the pass has read may then be lost.
         store.write_entries(batch, cursor.generation, Durability::Interval)
     }
 
@@ -141,8 +143,8 @@ impl Job for NoteExpiries {
 
 /// The key and the time in a row of the expiry index, if that expiry needs an entry in the feed.
 fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u64)> {
-    // An ordinary row of the expiry index has an empty value. Rarely, it holds a `size`: the key is an expired document
-    // that was already removed from listings. That happens only after its expiry has got its entry.
+    // `size` is the value of the index row, and is normally empty. Rarely, it marks an expired document that was
+    // already removed from listings. That happens only after the expiry has got its entry, so nothing is left to do.
     if !size.is_empty() {
         return None;
     }
@@ -167,8 +169,8 @@ impl BucketState {
     }
 }
 
-/// Removes the entries that are no longer needed. Each *round* plans the chores of all buckets, and then runs them one
-/// by one.
+/// Removes the entries that are no longer needed. Every `PAUSE_SECONDS`, it plans a *round*: a list of chores for all
+/// buckets. It then runs one pass for each chore.
 #[derive(Default)]
 pub(in crate::store) struct Tidy {
     next_round_second: u64,
@@ -215,16 +217,17 @@ impl Job for Tidy {
 
         // The bucket's *rule* is its present properties, and `began_us` is when its feed was last turned on.
         //
-        // For a new feed, the method `record` also creates the record, and the entries count as complete only from that
-        // moment. Calling it here makes that happen soon, even if no reader asks this disk. The variable stays `None`
-        // if the feed is off.
+        // `record` stays `None` if the feed is off. The method of that name has a side effect: it creates the record of
+        // a new feed, whose entries count as complete only from that moment. So this happens soon, even if no reader
+        // asks this disk.
         let rule = store.buckets.gate(bucket).rule;
         let mut record: Option<Record> = None;
         if rule.keep_changes.is_some() {
             record = Some(ledger.state.lock().record(store, bucket, rule.feed_start.began_us)?);
         }
 
-        // Replacing continues where the previous round has stopped.
+        // `Replace` is planned from stamp 0, but skips the entries that earlier rounds have tidied. `min` keeps the
+        // start from passing the end of the range.
         let from = match (*action, record) {
             (TidyAction::Replace(kind), Some(record)) => {
                 entries.entry_row(kind, record.tidied_upto(kind) + 1, &[]).min(to.clone())
@@ -280,9 +283,9 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     for (bucket, rule) in &rules.by_bucket {
         let Some(keep) = rule.keep_changes else { continue };
         let entries = BucketEntries::of(bucket);
-        // Entries are too old once they are `keep` and a margin older than `dropped_until_us`. That is a minute before
-        // the time that the members agree on. It is used instead of this node's clock, so that one fast clock does not
-        // remove entries early.
+        // `horizon_us` subtracts `keep` and a margin from a time. That time is not this node's clock, which could be
+        // fast and would then remove entries early. It is `dropped_until_us`, a minute before the time that the members
+        // agree on.
         let too_old_upto = horizon_us(keep, store.dropped_until_us());
         let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
 
@@ -347,6 +350,7 @@ fn replace_earlier_entries(
     // The engine does not have this batch yet, so it cannot tell of a previous entry in the same page.
     let mut latest_in_page = HashMap::new();
 
+    // `name` is the key, without its bucket.
     for (stamp, name) in rows.iter().filter_map(|(entry, _)| entries.stamp_and_name(entry)) {
         let latest_row = entries.latest_row(kind, name);
         let previous = match latest_in_page.insert(name, stamp) {

@@ -25,11 +25,8 @@
 //!
 //! A key with several matching values appears once, at the first of their positions (X3).
 //!
-//! A second kind of search lists the *skipped* keys: those with too many entries or too long a value for the index.
-//! Each has a special entry, which begins with `SKIPPED`.
-//!
-//! A `Literal` is a JSON value held as its term. The first byte of a term gives its type, and the last is a zero
-//! (`END`).
+//! A second, rare kind of search lists the keys that the index has *skipped*, because they have too many entries or too
+//! long a value. Each has a special entry, which begins with `SKIPPED`.
 
 use std::time::Duration;
 
@@ -50,22 +47,24 @@ pub struct Search {
     /// How many terms a position has: one for each field of the index that is not in the stem. This field is a count,
     /// whereas a variable named `terms` usually holds the terms themselves.
     pub terms: u8,
-    /// The matching positions, as ranges that do not overlap. The end of a range is exclusive.
+    /// The matching positions, as ranges of bytes that do not overlap. The end of a range is exclusive. Only the first
+    /// term of a position is restricted, and any further ones only affect the order.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The time of the first page, in µs since 1970. The versions that were alive then determine a key's position.
-    /// Otherwise the key would move when one of its siblings expires, and could appear again on a later page. The field
-    /// is not sent to replicas.
+    /// When the query's first page was read, in µs since 1970. The versions that were alive then determine a key's
+    /// position. Otherwise the key would move when one of its siblings expires, and could appear again on a later page.
+    /// The field is not sent to replicas.
     pub began_us: Option<u64>,
-    /// In the request for a page of results: the replica also names the keys that a write has moved out of the page's
-    /// range while it was read, or within this time before. So a key that still matches is not missed (X7). Needs
-    /// cluster version 11.
+    /// Not used in this file. If set, a replica also names the keys that have left the page's range while it read the
+    /// page, or within this time before. A key whose price falls from 50 to 11 just after the scan has passed 20 is
+    /// then not missed (X7). Needs cluster version 11.
     pub look_back: Option<Duration>,
 }
 
 /// One end of a range.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// The values that the client may have meant, at most one of each type: `42` is a number or a text.
+    /// The values that the client may have meant, at most one of each type: `42` is a number or a text. A `Literal` is
+    /// a JSON value, held as its term.
     pub meanings: Vec<Literal>,
     /// Whether the value itself is in the range.
     pub is_inclusive: bool,
@@ -96,10 +95,11 @@ impl Search {
     pub const POSITION_BYTES_MAX: usize =
         IndexFields::MAX * (TERM_BYTES_MAX + TERM_OVERHEAD_BYTES_MAX) + Key::KEY_BYTES_MAX;
 
-    /// Searches for entries whose leading fields each equal one of the values in `equal`, and whose next field is in
-    /// the range. The values have the form that the index [compares](IndexFields::compared).
+    /// Creates the search for a query. `equal` has a list for each leading field, with the meanings of the value that
+    /// the field must equal. `range` applies to the next field. The values have the form that the index
+    /// [compares](IndexFields::compared).
     pub fn new(fields: IndexFields, equal: &[Vec<Literal>], range: &Range) -> Self {
-        // There is one stem for each combination of meanings.
+        // There is one stem for each combination of meanings. `value.0` is the term of a value.
         let mut stems = vec![String::new()];
         for meanings in equal {
             let mut longer_stems = Vec::new();
@@ -130,9 +130,10 @@ impl Search {
         self.stems == [SKIPPED]
     }
 
-    /// The key in a position. Empty if the text is not a position.
+    /// The key in a position, such as `order-7`. Empty if the text is not a position.
     pub fn key_of<'a>(&self, position: &'a str) -> &'a str {
         let terms = usize::from(self.terms);
+        // Each term ends with `END`, a zero byte, so the key is what follows the last term's zero.
         position.splitn(terms + 1, END).nth(terms).unwrap_or_default()
     }
 
@@ -189,7 +190,8 @@ impl Search {
 
         let mut first: Option<Vec<u8>> = None;
         let mut is_hit = false;
-        // Find the first position among the matching versions that a read would have returned when the query began.
+        // Find the first position among the matching versions. `shown` yields the versions that a read would have
+        // returned when the query began. With last writer wins (`conflict`), that is at most one.
         for version in row.shown(self.began_us.unwrap_or(now_us), conflict) {
             let Some(terms) = self.terms_of_version(&row, version, order) else { continue };
 
@@ -220,12 +222,13 @@ impl Search {
 
     /// The position (without the key) of a JSON value, if it matches.
     fn terms_of(&self, json: &[u8], order: Order) -> Option<Vec<u8>> {
-        // Whether a key is skipped depends on all versions at a replica together, and cannot be checked on one value.
-        // So every value of a key with a `SKIPPED` entry is a hit.
+        // Rare: in a search for skipped keys, every value matches. Being skipped depends on all versions at a replica
+        // together, so a single value cannot disprove the `SKIPPED` entry by which the key was found.
         if self.is_for_skipped() {
             return Some(Vec::new());
         }
 
+        // `versions.all` has one element here: the index entries of this value.
         let versions = Versions::of_json(json, &self.fields);
         let terms = self.first_position(versions.all.first()?, order)?;
         Some(terms.as_bytes().to_vec())
@@ -260,8 +263,9 @@ impl Range {
         };
 
         let Some(any_bound) = lower.or(upper) else {
-            // If the stem is empty, a range of everything would include the `SKIPPED` entries, which sort before all
-            // terms. So the range begins after them, unless positions are only keys (`terms` is 0).
+            // There are no bounds, so every position matches. But with an empty stem, that would include the `SKIPPED`
+            // entries, which sort before all terms, so the range begins after them. If `terms` is 0, the stem is not
+            // empty, and positions are only keys, which may begin with any byte.
             let lowest = if terms == 0 { Vec::new() } else { vec![SKIPPED.as_bytes()[0] + 1] };
             return vec![(lowest, vec![ABOVE_ALL])];
         };
@@ -273,6 +277,7 @@ impl Range {
 /// The positions between the bounds among values of the same type as `example`. A missing bound extends to the end of
 /// that type. `None` if one of the bounds has no meaning of the type.
 fn range_of_type(example: &Literal, lower: Option<&Bound>, upper: Option<&Bound>) -> Option<(Vec<u8>, Vec<u8>)> {
+    // The first byte of a term gives its type. These two bytes enclose all terms of the type.
     let (type_start, type_end) = example.type_bounds();
 
     let from = match lower {
@@ -305,6 +310,7 @@ fn after(value: &Literal) -> Vec<u8> {
     [without_end(value), &[1]].concat()
 }
 
+/// The term of a value, without the zero that closes it.
 fn without_end(value: &Literal) -> &[u8] {
     value.0.trim_end_matches(END).as_bytes()
 }

@@ -12,21 +12,20 @@
 //! 3. The page of n2 reaches 130, and has the write too. Watchers get the event.
 //! 4. The page of n3 reaches 110. That is the least of the three, so the id becomes 110.
 //!
-//! So there are three stamps. After step 2, with the other logs read up to 110 too, they would be:
-//!
-//! ```text
-//! LogPosition::upto   120 for n1   how far one member's log has been read
-//! read_upto           110          the least of those
-//! id                  100          `read_upto`, or less while an event is held back
-//! ```
-//!
-//! An event is *early* if it is sent although a read can still miss its write, such as after waiting too long. It is
+//! A held event is sent *early* if it has waited too long, although a read can still miss its write. It is then
 //! repeated when further replicas report the write, so that a client which reads the key after each event ends up with
 //! the last value.
 //!
-//! The *witnesses* are the members whose logs the watch depends on. Every acknowledged write is on at least
-//! `writes_min` of them, so the watch misses nothing as long as fewer than that are lost or silent. Otherwise watchers
-//! get a *gap* event.
+//! Three sets of nodes appear here, each a part of the one before:
+//!
+//! | set | nodes | role |
+//! |---|---|---|
+//! | members | all | They are polled, in case the bucket moves to them. |
+//! | replicas | those that may have keys of the bucket | The id waits for their logs. |
+//! | *witnesses* | the replicas, except any in other sites that the watch can do without | They decide about gaps. |
+//!
+//! Every acknowledged write is on at least `writes_min` witnesses, so the watch misses nothing as long as fewer than
+//! that lose their logs. Otherwise watchers get a *gap* event.
 //!
 //! If the bucket has a change feed, the live events still come from the logs, but the id follows a reader of that feed.
 
@@ -68,9 +67,11 @@ pub(super) struct WatchedBucket {
 pub(super) struct WatchState {
     /// How far the log of each member has been read.
     positions: BTreeMap<NodeId, LogPosition>,
-    /// Everything up to this stamp has been reported.
+    /// Everything up to this stamp has been reported. With a change feed, this and `read_upto` are ids of that feed
+    /// instead of stamps.
     pub(super) id: u64,
-    /// All logs have been read up to this stamp. It is ahead of `id` while events wait for further replicas.
+    /// The logs of all replicas have been read up to this stamp. It is ahead of `id` while an event is held back: if a
+    /// write at 105 still waits, this may be 110 and `id` 100.
     read_upto: u64,
     /// When this state was created. The time for which an event has been held back is measured from here.
     began: Instant,
@@ -143,13 +144,14 @@ impl WatchedBucket {
     pub(super) fn add_page(&self, node: NodeId, page: ChangePage, changes_max: usize, visibility: VisibilityCheck<'_>) {
         let mut state = self.state.lock();
 
-        // Rare: the log has lost changes that were not read yet. Without a watcher nothing was promised, so that does
-        // not matter. This `read_upto` is the position in this one member's log.
+        // Rare: the log has lost changes that were not read yet, for example in a restart. That matters only if there
+        // are watchers. This `read_upto` is the position in this one member's log, unlike `state.read_upto`.
         let read_upto = state.position(node).upto;
         if page.lacks_some_after(read_upto) && self.has_watchers() {
-            // The member may have stored writes that it will never report. Events that were sent before reads could
-            // show their writes were waiting for its report to be repeated, so `note_gap` has them repeated now.
+            // An event that was sent early is repeated when a further replica reports its write. This member's report
+            // may be among the lost changes, so `note_gap` makes those repeats due now.
             state.keys.note_gap(node);
+            // The lost part ends where the log now begins. `max` covers a member whose clock was set back.
             state.losses.insert(node, page.since.max(read_upto));
             if state.is_loss_a_gap(node, read_upto) {
                 self.report(WatchEvent::gap(state.id));
@@ -157,9 +159,9 @@ impl WatchedBucket {
         }
 
         state.keys.set_max(changes_max);
-        // `keys.add` takes in the writes, and `keys.events` below returns those whose events are due. While a write of
-        // this page is held back, the id stays at or before `arrival.id`, which is before the write's stamp. So a
-        // client that resumes still gets the write.
+        // `keys.add` takes in the writes, and `keys.events` below returns those whose events are due. `arrival.id` is
+        // how far the logs were read before this page. While one of its writes is held back, the id cannot pass that,
+        // so a client that resumes still gets the write.
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         for change in &page.changes {
             state.keys.add(node, change, arrival, visibility);
@@ -167,10 +169,10 @@ impl WatchedBucket {
 
         let id = state.id;
         for (key, object) in state.keys.events(arrival.at_us) {
-            // A client of a change feed must not get a write that the loss of one disk could take back. An *early*
-            // event, which too few replicas have reported, may be such a write. So it is marked `is_from_feed`,
-            // although it comes from a log. That makes the watcher read the key before sending the event, which repairs
-            // the other replicas.
+            // The name `is_from_feed` misleads here: the flag makes the watcher read the key before it sends the event,
+            // which repairs the other replicas. That is needed if the bucket has a change feed, and the event is
+            // *early*, so that too few replicas have reported its write. A client of a feed must not get a write that
+            // the loss of one disk could take back.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_from_feed, ..WatchEvent::new(id, key, object) });
         }
@@ -241,8 +243,7 @@ impl WatchState {
         losers.count() >= self.witnesses.writes_min
     }
 
-    /// The positions of the members that may have keys of the bucket. Unlike the witnesses, they always include those
-    /// in other sites. The other members are polled only in case the bucket moves to them.
+    /// The positions of the replicas: the members that may have keys of the bucket, whether or not they are witnesses.
     fn replica_positions(&self) -> impl Iterator<Item = (&NodeId, &LogPosition)> + Clone {
         self.positions.iter().filter(|(node, _)| self.witnesses.may_own_keys(**node))
     }
@@ -298,8 +299,8 @@ impl WatchState {
 
     /// The stamp up to which all logs have been read.
     fn logs_read_upto(&self) -> u64 {
-        // A replica stops holding the id back once it has been silent for as long as logs are kept (`KEPT`). By then
-        // the other replicas have forgotten that time.
+        // A replica stops holding the id back once it has been silent for as long as logs are kept (`KEPT`). Waiting
+        // longer is useless, because a client could not resume from so old an id in the other replicas' logs.
         let replicas = self.replica_positions().map(|(_, position)| position);
         let responsive = replicas.clone().filter(|position| position.last_response.elapsed() < KEPT);
 

@@ -25,14 +25,21 @@
 //! The note is needed in the first case too: the tally's instance may be adding 1 concurrently, and its 11 would bring
 //! the 10 back. A reset that cannot tell how much to take is refused (`can_take_exactly`).
 //!
-//! These are methods of `Draft`, a document while a write changes it. They use these fields:
+//! Two more things appear below, and are rare:
+//!
+//! - If two instances carry out the same retried request, one of the two increments is *void*, and readers subtract it.
+//! - If a counter has many ended runs, a write *folds* them: it replaces all their tallies but the oldest with one sum,
+//!   the *carry*.
+//!
+//! These are methods of `Draft`, a document while a write changes it. They use:
 //!
 //! - `held`: the entries from before the write. `life.has` is false for those that have expired. `discard` removes an
-//!   entry, and `add_numbers` adds one.
-//! - `author`: the instance that writes, with its dot and its client's context (`seen`).
-//! - `seen_fields`: the totals that came with that context. Its `note(id)` is the total that the client has read of one
-//!   run, and has nothing to do with the stored notes. `runs()` lists the ids. Space is limited, so `has_all_runs()`
-//!   says whether that list is complete. The context in the response to a write has no totals.
+//!   entry, `keeps` is true until then, and `add_numbers` adds one. `Counter` is the decoded entries at one path.
+//! - `author`: the instance that writes, with its dot and its client's context (`seen`). `has_seen` tests an entry
+//!   against that context. A client without a context counts as having seen everything here.
+//! - `seen_fields`: the totals that came with the context. `runs()` lists the ids of their runs, and `note(id)` is the
+//!   total of one, which is unrelated to the stored notes. Space is limited, so `has_all_runs()` says whether the list
+//!   is complete. The context in the response to a write has no totals.
 //! - `footing.is_exact`: whether the cluster version is 8 or later. Before that, `refuse_if_exact` returns `Ok`.
 
 use rondo_simulation::mutant;
@@ -62,8 +69,9 @@ enum SeenPart {
 impl Author<'_> {
     /// Whether the author is the instance that adds to this tally, and is sure to hold its latest state.
     pub(super) fn continues(&self, tally: &Tally<'_>) -> bool {
-        // The row has all writes of this instance above the counter `knows_after`. A fallback removes its writes once
-        // they are delivered, so an older tally may have a later state that is no longer here.
+        // The row has all writes of this instance above the dot counter `knows_after`. That is 0 on a replica. It is
+        // higher on a fallback, which removes its writes once they are delivered, so an older tally may have a later
+        // state that is not here.
         let is_latest = tally.entry.dot.counter > self.knows_after;
         if mutant("continues the tallies of others") {
             return is_latest;
@@ -100,19 +108,18 @@ impl<'a> Draft<'a> {
             self.discard(&own.entry);
         }
         self.add_numbers(path, Kind::Tally, [age, zigzag(total)]);
-        // `trace` goes into the request's receipt. If the increment turns out to be a duplicate, `age` identifies its
-        // run.
+        // `trace` goes into the row's receipt for this request. If the increment turns out to be void, `age` tells from
+        // which run to subtract it.
         self.trace.extent = age;
 
-        // From cluster version 8 on, an increment *folds* the tallies of ended runs if there are many: it replaces all
-        // but the oldest with their sum, the *carry*.
+        // `fold` does nothing unless the counter has many ended runs.
         if self.footing.is_exact {
             self.fold(&counter);
         } else if let Some(id) = id {
-            // Before that version, the receipt by which a retry is recognised is one of the entries.
+            // Before cluster version 8, rows have no receipts. A retry is recognised by an entry of `Kind::Receipt`.
             self.add_numbers(path, Kind::Receipt, [id, zigzag(amount)]);
         }
-        // Removes old receipts of the kind that is stored among the entries.
+        // Removes old entries of `Kind::Receipt`.
         self.shed_receipts(path, &counter, own.map(|tally| tally.run));
         Ok(())
     }
@@ -129,13 +136,13 @@ impl<'a> Draft<'a> {
         }
 
         // A run has ended if its instance has begun a later one (`is_followed`), or, rarely, if too many of its
-        // increments were duplicates of requests that another instance has carried out too.
+        // increments are void.
         let has_run_ended = counter.is_followed(tally.run) || counter.void_amounts(tally.run).count() >= VOIDS_MAX;
         !has_run_ended
     }
 
     /// Whether the entry is a tally of which the client has seen only the beginning, and no earlier reset has taken all
-    /// of that beginning.
+    /// of that beginning. An example is a tally of 11 of which Ann has read 10. If in doubt, this returns true.
     pub(in crate::document) fn has_seen_part_of(&self, entry: &Entry<'_>) -> bool {
         if entry.kind != Kind::Tally || self.has_seen(entry) {
             return false;
@@ -156,10 +163,9 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // The client's context must also cover an increment that is not yet taken. Say the run has the dots 20, 26 and
-        // 30, and is taken up to 20. `has_any` then looks for any dot from 22 to 30, and not just for 26, because the
-        // response to an increment may cover that increment alone. The range begins at 22 because every write uses two
-        // consecutive dot counters.
+        // The client's context must also cover an increment that is not yet taken. Say the run has increments with the
+        // dot counters 20, 26 and 30, and is taken up to 20. The 26 is not stored, so `has_any` looks for any dot of
+        // the instance from 22 to 30. It is 22 because every write uses two consecutive dot counters.
         let first_untaken = run.origin.max(taken.upto.saturating_add(2));
         self.author.seen.is_none_or(|seen| seen.has_any(first_untaken, entry.dot))
     }
@@ -205,14 +211,18 @@ impl<'a> Draft<'a> {
             self.discard(&entry);
         }
 
-        // This node can also be behind the client (`is_behind`): Ann has read 12 from another replica, and the tally
-        // here is still 10.
+        // Rare: the client has seen writes that have not arrived here (`is_behind`), so the tally here may be less than
+        // it has read.
         let may_have_seen_more = self.footing.is_exact && self.is_behind && seen.contains(entry.dot);
-        // Choose the total for the note:
+        // Choose the total for the note. `seen.highest` is the latest dot counter of the instance that Ann has seen.
         //
-        // - Ann has read 10 of 11, or 12 where this node has 10. The total from her context is taken.
-        // - Ann has seen exactly this tally, or all of it without a total in her context. The stored total is taken.
-        // - Otherwise nothing is taken.
+        // ```text
+        // Ann has read          the tally here   taken
+        // 10                    11               10, from her context
+        // 12                    10               12, from her context
+        // all of it             10               10, from the tally
+        // nothing of this run   any              nothing
+        // ```
         if (!has_seen_all || may_have_seen_more)
             && let Some(seen_total) = self.seen_fields.note(tally.run.id())
         {
@@ -233,9 +243,9 @@ impl<'a> Draft<'a> {
             return false;
         }
 
-        // In release 0.2, an instance could move the total of another run into its own tally, and left a receipt with
-        // the id of that run. If Ann has seen that run, but not all of this tally, the moved total would outlast her
-        // reset.
+        // Only for data of release 0.2: an instance could move the total of another run into its own tally, and left an
+        // entry of `Kind::Receipt` with the id of that run. If Ann has seen that run, but not all of this tally, the
+        // moved total would outlast her reset.
         let counter = self.counter_at(tally.entry.path);
         if part != SeenPart::All && self.seen_fields.runs().any(|id| counter.has_receipt(id)) {
             return false;
@@ -253,6 +263,8 @@ impl<'a> Draft<'a> {
         if has_seen_whole_fold {
             return true;
         }
+        // There is a fold that she has not seen whole. If she has seen any of this tally, she may have seen a part of
+        // the fold.
         if part != SeenPart::Nothing {
             return false;
         }
@@ -267,7 +279,8 @@ impl<'a> Draft<'a> {
     /// Stores a note that the write takes a run's increments up to the dot counter `upto`, which add up to `total`,
     /// unless no note is needed. The tally itself is left to the caller.
     pub(in crate::document) fn note_reset(&mut self, tally: &Tally<'_>, upto: u64, total: i64) {
-        // An instance that removes its own tally begins a new run, so the old total cannot come back.
+        // No note is needed if the author has removed its own tally: it begins a new run, so the old total cannot come
+        // back.
         let ends_run = self.author.continues(tally) && !self.keeps(&tally.entry);
         if ends_run {
             return;
@@ -323,7 +336,7 @@ impl<'a> Draft<'a> {
             }
         }
 
-        // Beyond the limit, the oldest notes go.
+        // These notes are kept only in case their tally comes back. Beyond the limit, the oldest (by `rank`) go.
         notes_without_tally.sort_unstable_by_key(Entry::rank);
         for note in notes_without_tally.iter().rev().skip(TAKEN_MAX) {
             self.discard(note);

@@ -7,21 +7,21 @@
 //! 2. A [`Backlog`] merges the replicas' reports of each write into one event.
 //! 3. The events go to the client, each with the position from which it can resume afterwards.
 //!
-//! With each event, the backlog gives a *point* ([`ChangePosition`]): the exact place in the order of changes up to
-//! which the client has everything that the responding members have.
-//!
-//! The client cannot always resume from that point, because each replica gives a write its own stamp:
+//! A client cannot always resume exactly after its last event, because each replica gives a write its own stamp:
 //!
 //! 1. n1 stores a write under the stamp 100, and goes down. n2 stores it under 105, and the write is acknowledged.
 //! 2. The client gets the events up to 102 from n2 and n3, and disconnects.
 //! 3. It resumes after 102 while n1 is back and n2 is down. It never sees the write.
 //!
-//! So the client's position ([`WatchPosition`]) has two parts. The *id* is safe whichever members respond later: while
-//! a replica is down, it stays far enough behind the point. The *cursor* has the exact point, which saves the client
-//! from getting events twice, but is valid only if the same members respond again.
+//! So the position that the client gets ([`WatchPosition`]) has two parts:
 //!
-//! In the example, the point is 102, and the id might be 90. With n1 back, the client resumes after 90, and gets the
-//! write.
+//! - The *cursor* has the exact *point* ([`ChangePosition`]) that the client has reached, here 102, and a hash of the
+//!   members that were responding. It saves the client from getting events twice, but is valid only if the same members
+//!   respond again.
+//! - The *id* is a point, encoded as a number, that is safe whichever members respond later. While a replica is down,
+//!   it stays behind, here perhaps at 90. With n1 back, the client resumes after 90, and gets the write.
+//!
+//! Normally all replicas are up. The id is then the exact point, and there is no cursor.
 
 use std::sync::Arc;
 
@@ -75,15 +75,18 @@ impl Watches {
                 continue;
             };
 
-            // `LatestState` gives all pending writes of a key one event, because the key is read when its event is
-            // sent. That read must show the write. So the backlog holds an event back until enough replicas have
-            // reported the write, which the visibility check decides.
+            // The backlog is created here in the first round. `reader.start()` is the point after which the client
+            // wants changes.
+            //
+            // With `LatestState`, all pending writes of a key get one event, and the key is read when that is sent. The
+            // read must show the write, so the backlog holds the event back until enough replicas have reported the
+            // write. The visibility check says how many are enough.
             let mut pending = backlog.take().unwrap_or_else(|| Backlog::new(Reporting::LatestState, reader.start()));
             pending.add(&changes, &self.visibility_check(&scope));
             drop(changes);
 
-            // The backlog also releases a held event once `now_us` is a few seconds past its stamp. `now_us` is not the
-            // real time here:
+            // `events` also releases a held event once `now_us` is a few seconds past its stamp. These changes are in
+            // the past, so `now_us` is not the real time:
             //
             // - While there are more pages, it is `read_upto`, the stamp up to which all members have been read.
             // - At the end of the feed, it is `u64::MAX`, which releases all events. If reads do not show a write yet,
@@ -133,7 +136,7 @@ impl Watches {
 
         move |point| {
             // Normally the id is the point itself. If a replica is down, or the cluster version has no exact positions,
-            // it is the end of the stamp that lies `lag` before the point.
+            // it goes back by `lag`: with the point 102 and a lag of 12, it lies after all changes with the stamp 90.
             let id_point = if has_exact_positions && lag == 0 {
                 point
             } else {
@@ -141,7 +144,8 @@ impl Watches {
             };
             let id = id_point.id(began_us);
 
-            // If the id falls short of the point, a cursor records the rest. `of_id` decodes the id to find out.
+            // If the id falls short of the point, a cursor records the rest. Encoding can round a point down, so the
+            // test uses the decoded id (`of_id`) instead of `id_point`.
             let is_beyond_id = has_exact_positions && ChangePosition::of_id(id, began_us) < Some(point);
             let cursor = if is_beyond_id { Some(Cursor { point, members }) } else { None };
             WatchPosition { id, cursor }
