@@ -1,10 +1,10 @@
 //! Repairs the rows under the Merkle leaves that differ between two nodes, as the last part of an anti-entropy round.
 //!
-//! The round passes its events to a [`Reconciliation`], which takes these steps for each *page* of rows:
+//! The round passes its events to a [`Reconciliation`], which takes these steps for one *page* of row keys at a time:
 //! 1. **List.** Both nodes list their row keys with a digest of each object, and this node compares the listings.
-//! 2. **Drop** deleted versions, but only in a *complete* round, such as a refill. Say only this node has a row with
-//!    write x, although the other node's *stable context* (the writes that every replica has seen) covers x. Then x was
-//!    deleted and reaped there, so it is removed here too.
+//! 2. **Drop** deleted versions, only in a round that has the other node's *stable context* (the writes that every
+//!    replica has seen), such as a refill. Say that context covers write x, but only this node has a row with x. The
+//!    other node has seen x, so it must have deleted and reaped it. So x is removed here too.
 //! 3. **Fetch** and merge the rows that are missing or different here (`reconcile/fetch.rs`). The request includes a
 //!    summary of the local object, so the other node sends a value only if this node lacks it (A5).
 //! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
@@ -65,7 +65,7 @@ struct DifferingRow {
     is_stored_here: bool,
 }
 
-/// The range of one listing (a *page of versions*): the rows in `spans` from beyond `after` up to `upto`.
+/// The range of one page: the rows in `spans` from beyond `after` up to `upto`. A listing is requested as `Versions`.
 #[derive(Clone, Debug, Default)]
 struct ListedRange {
     spans: Vec<LeafSpan>,
@@ -101,7 +101,7 @@ enum RepairStage {
     Sending,
 }
 
-/// Repairs the leaves in some spans, one page of versions at a time.
+/// Repairs the leaves in some spans, one page at a time. The queues `to_drop` to `to_send` are of the current page.
 #[derive(Debug)]
 pub(crate) struct Reconciliation {
     direction: Direction,
@@ -111,16 +111,16 @@ pub(crate) struct Reconciliation {
     total_leaves: u64,
     /// Counts the differing rows that are too old to be writes in flight. They show that a node is behind.
     overdue: OverdueRows,
-    /// Detects that another round is moving the same rows. This round then pauses, and lists the page again.
+    /// Pauses this round if a slow transfer brought mostly rows that the receiver had, as another round sends them.
     overlap: ConcurrentTransfers,
     /// Whether step 3 has made a request yet. The first one may ask for a single row, to learn its age early.
     has_fetched: bool,
-    /// The row after which the next page of versions begins; `None` for the beginning of the first span.
+    /// The row after which the next page begins; `None` for the beginning of the first span.
     after: Option<Bytes>,
-    /// The range of the current page of versions.
+    /// The range of the current page.
     listed: ListedRange,
     stage: RepairStage,
-    /// The other node's stable context for each partition. Empty unless the round is a complete one.
+    /// The other node's stable context for each partition. If it is empty, as in an ordinary round, nothing is dropped.
     stable: BTreeMap<PartitionId, StableContext>,
     /// Rows with versions that the other node has seen replaced, each with an envelope whose merge removes them.
     to_drop: Vec<(Bytes, Bytes)>,
@@ -134,7 +134,7 @@ pub(crate) struct Reconciliation {
     pub(crate) keys_differing: u64,
     /// The number of keys that a merge has changed on this node.
     pub(crate) keys_repaired: u64,
-    /// How complete the other node's data is in these partitions. The worst of them counts.
+    /// Whether the other node may have lost writes in these partitions (`Complete` if not). The worst report counts.
     pub(crate) sync_status: PartitionSyncStatus,
 }
 
@@ -166,7 +166,7 @@ impl Reconciliation {
         }
     }
 
-    /// Takes an event of the round and returns the next action. Reads from the disk.
+    /// Returns the next action after an event. Reads from the disk. The response `Changed` is `Merged` with a count.
     pub(crate) fn step(&mut self, event: Event, pair: &ReplicaPair<'_>) -> RepairAction {
         let stage = std::mem::replace(&mut self.stage, RepairStage::Sending);
 
@@ -255,7 +255,7 @@ impl Reconciliation {
         self.overdue.divide(listed + unlisted)
     }
 
-    /// Lists the next page of versions here, and asks the other node for the same range.
+    /// Lists the next page here, and asks the other node for the same range.
     fn list_next_page(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         self.skip_finished_spans(pair);
         if self.spans.is_empty() {
@@ -308,7 +308,7 @@ impl Reconciliation {
         self.overlap.on_listed_again(before - left, left);
     }
 
-    /// The number of rows that are left of the current page of versions.
+    /// The number of rows in the current page that have yet to be fetched, offered or sent.
     fn rows_to_move(&self) -> usize {
         self.to_fetch.len() + self.to_offer.len() + self.to_send.len()
     }
@@ -381,7 +381,7 @@ impl Reconciliation {
         self.to_send = ours.into_keys().collect();
     }
 
-    /// Queues a drop for the rows in `to_send` with versions that the other node has seen replaced. Any rest is sent.
+    /// Step 2 for the rows that only this node has. They stay in `to_send`, so what is left after the drop is sent.
     fn queue_replaced_rows(&mut self, pair: &ReplicaPair<'_>) -> Result<(), StoreError> {
         for row in &self.to_send {
             // The other node has no such row, which counts as an empty object.
@@ -393,9 +393,9 @@ impl Reconciliation {
         Ok(())
     }
 
-    /// Returns an envelope whose merge removes the versions of a local row that the other node has seen replaced, or
-    /// `None` if there are none. Those are the versions that its stable context covers, but its object `theirs` lacks.
-    /// The envelope is `theirs` with their dots added to its context: a merge drops what is covered and absent.
+    /// Returns an envelope whose merge removes the local versions that the other node has seen replaced, if there are
+    /// any. Say the row has A:5 here, and `theirs` lacks it, although the stable context covers A:5. The envelope is
+    /// then `theirs` with A:5 added to its context. A merge drops a version that is in the context but not the object.
     fn cover_replaced(
         &self,
         row: &Bytes,
@@ -456,7 +456,7 @@ impl Reconciliation {
         self.advance(pair)
     }
 
-    /// Sends the other node as many of the rows that it lacks as fit into one message.
+    /// Sends as many rows of `to_send` as fit into one message. (`overlap` calls the rows of one message a page.)
     fn send(&mut self, pair: &ReplicaPair<'_>) -> RepairAction {
         let mut rows = Vec::new();
         let mut bytes = 0;

@@ -17,11 +17,15 @@
 //!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a *lease*, a
 //!    majority's promise to elect no other leader for a while, it answers reads from its own copy (`lease.rs`).
 //!
-//! This file has what those phases share: dispatching events, pausing, and failing. To *pause* is to wait about 10 ms,
-//! and then begin again with the newest view. One reason is that the partition moves. Suppose that this node plans with
-//! epoch 7, and a replica at epoch 8 refuses with `Moved`:
+//! This file has what those phases share: dispatching events, and three ways to go on when a phase does not succeed.
 //!
-//! 1. The request notes that (`has_moved`). If it then misses its majority, it pauses instead of failing (`moved_at`).
+//! - `pause` waits about 10 ms, and then plans the request again with the newest view.
+//! - `retry` is a longer pause after no replica could carry out the request, at most `RETRIES_MAX` times.
+//! - `fail` answers that too few replicas can be reached, unless the partition has moved.
+//!
+//! A move is rare. Suppose that this node plans with epoch 7, and a replica at epoch 8 refuses with `Moved`:
+//!
+//! 1. The request sets `has_moved`. If it then misses its majority, it pauses instead of failing.
 //! 2. After the pause it is planned again. Usually this node has epoch 8 by then, and the request succeeds.
 //! 3. If this node still has epoch 7 after 100 ms, it `is_behind`, and leaves the lead to the other replicas.
 //!
@@ -146,26 +150,29 @@ pub struct Register {
     phase: RegisterPhase,
     /// The number that actions carry and events return. It rises with each phase, so that late events can be ignored.
     step: StepNumber,
-    /// If some replica may have carried out the request: a version counter that the key had reached before that.
+    /// Set once some replica may have carried out the write. It is not a time, but a version counter that the key had
+    /// reached before. The next leader looks for this request among the writes with higher counters (L3).
     attempted_after: Option<u64>,
     /// `Unknown` once some replica may have taken the write, and `NotApplied` until then. The method `outcome` also
     /// counts the messages that are still unanswered.
     outcome: Outcome,
-    /// The highest round that a replica has promised to another leader.
+    /// The highest round that a replica has promised to another leader, or in which this node has missed its majority.
+    /// An election for this request seeks a higher one.
     outvoted_by: Round,
-    /// The highest round in which this node has tried the request.
+    /// The highest round in which this node has tried the request. If it tries again, it needs a higher one.
     tried_in: Round,
     /// The last round of a rival leader for which this node has paused instead of starting an election (L6).
     yielded_to: Round,
     /// Whether this node has won an election for the request.
     has_taken_over: bool,
-    /// Whether this node's store cannot lead at the moment.
+    /// Whether this node's store has refused to carry out the request, so that only other replicas are asked to lead.
     cannot_lead: bool,
     /// Whether a replica has refused since the last pause, because the partition now has other replicas.
     has_moved: bool,
     /// When the request first paused for such a refusal under the current topology.
     moved_at: Option<Now>,
-    /// Whether this node has written a version for the request.
+    /// Whether this node, as the leader, has written a version for the request. A read does so too if it writes the
+    /// present version again (L2).
     has_proposed: bool,
     /// The replicas that have refused the current version for lack of disk space.
     full_replicas: NodeList,
@@ -302,7 +309,8 @@ impl Register {
 
     /// Hands a client's request to the leader. A request that a peer has forwarded is led here, or declined.
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
-        // A node steps down if its disk is slow or full, and a fitter replica can lead without its vote.
+        // These two matter only for a forwarded request. A node steps down if its disk is slow or full, and a fitter
+        // replica can lead without its vote.
         let steps_down = self.plan.steps_down(&self.plan.scope.view);
         // `owns` is true if this node is one of the replicas that serve reads.
         let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
@@ -381,10 +389,11 @@ impl Register {
     /// Fails a request whose earlier attempt may have been applied, when the key no longer has the receipts that would
     /// tell. Every other leader would say the same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        // `OutcomeForgotten` is meant for a client that retries. If the client has sent the request once, and only this
-        // node has repeated it, the client just learns that the outcome is unknown. `needs_version_8` stands in for
-        // "the client may have retried": it is true for a marked retry, an operation with data by which retries are
-        // recognised, and a part of a transaction.
+        // `OutcomeForgotten` is meant for a client that retries. If only this node has repeated the request, the client
+        // just learns that the outcome is unknown.
+        //
+        // Despite its name, `needs_version_8` serves here as "the client may have retried". It is true for a marked
+        // retry, for a request with a series or a fingerprint (by which retries are recognised), and in a transaction.
         let is_clients_first_attempt = self.is_from_client() && !self.request.operation.needs_version_8();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
@@ -414,8 +423,8 @@ impl Register {
 
     /// The outcome to report if the request fails now: whether any replica may have taken the write (L4).
     fn outcome(&self) -> Outcome {
-        // `has_proposed` is set together with `outcome`, when the leader sends its version to the replicas. A read can
-        // propose too, by writing the present version again, but that applies nothing.
+        // A leader that proposes a version for a write sets `has_proposed`, and sets `self.outcome` to `Unknown` in the
+        // same step. Nothing resets either.
         let has_written = self.has_proposed && self.request.operation.writes();
         assert!(!has_written || self.outcome == Outcome::Unknown, "invariant: a proposed write may be applied (L4)");
 

@@ -2,32 +2,31 @@
 //! entry points for reads. Writes begin in `store/write.rs` and `store/merge.rs`.
 //!
 //! A write is *queued* for the engine's writer, later *published* (made visible to reads), and then acknowledged by a
-//! callback. A partition that may have lost writes is *distrusted*: until it is refilled, reads of it give `Unknown`,
-//! which no quorum counts. A partition's *fence* refuses requests that were planned before its replicas changed.
+//! callback. A partition that may have lost writes is *distrusted*, or *untrusted*: until it is refilled, reads of it
+//! give `Unknown`, which no quorum counts. A partition's *fence* refuses requests planned before its replicas changed.
 //!
 //! # Life cycle
 //! A node cannot tell alone whether its disk was replaced by an older copy, so it asks its peers before it serves.
 //!
-//! 1. It calls [`DataDirectory::open`] and [`Store::open`].
-//! 2. It asks its peers which starts and writes of its disk they remember from the [`DiskReport`] in each of its
-//!    messages. They also return any rows that it had sent them before its own fsync, which a crash may have lost here.
-//! 3. [`assess_start`] gives a *verdict*: the disk is an old copy if a peer remembers more than it has. The node calls
-//!    [`DataDirectory::join`], and [`Store::begin`], which distrusts all partitions of an old copy.
-//! 4. It merges the returned rows, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`], and serves.
-//! 5. [`Store::tick`] runs once a second, and [`Store::close`] at the end.
+//! 1. The node opens its directory and its store ([`DataDirectory::open`], [`Store::open`]).
+//! 2. It asks its peers what they remember of its disk, whose progress its messages report ([`DiskReport`]).
+//! 3. [`assess_start`] gives a *verdict*. If a peer remembers start 8 and the disk has only 7, the disk is an old copy.
+//! 4. [`Store::begin`] acts on the verdict: it distrusts all partitions of an old copy.
+//! 5. The node merges the rows that it had sent to peers before its own fsync, because a crash may have lost them here.
+//! 6. It sets the fences ([`Partitions::install`]) and serves. [`Store::tick`] runs once a second, until it closes.
 //!
 //! # Invariants
 //! An *instance* (or *actor*) is the random id in this node's dots. A *stable context* has the writes that every
 //! replica has seen. A *register* is a linearizable key, and a *round* is the term of its leader.
 //! - **S1** Read-modify-write is atomic per key. A striped lock is held from the read until the write is queued, and
 //!   the next write builds on a write that is still in the queue.
-//! - **S2** A dot is never used twice for a key, whatever happened to the directory or the clock. A new dot covers no
-//!   write that this instance made and lost: after a possible loss the store continues as another instance
+//! - **S2** A dot is never used twice for a key, whatever happened to the directory or the clock. A context with A:9
+//!   also covers A:5, and would discard that write if A had lost it. So after a possible loss, A is not used again
 //!   (`docs/internals/versions.md#storage-instances`).
 //! - **S3** Damaged data is *unknown*: never a value, and never "missing".
-//! - **S4** No call except [`Partitions::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
-//!   [`Store::merge`] with [`IoMode::NonBlocking`], also never wait for the disk, or for a lock whose holder waits for
-//!   the disk, and read no large JSON. The other calls may.
+//! - **S4** Only [`Partitions::install`] waits for the writer. Other calls may wait for the disk, except for
+//!   [`Store::try_read`], and [`Store::update`] and [`Store::merge`] with [`IoMode::NonBlocking`]. Those also read no
+//!   large JSON, and do not wait for a lock whose holder waits for the disk.
 //! - **S5** Once [`Partitions::install`] has returned, a write that the new fences refuse is either done or never will
 //!   be. A read that the fences refuse returns nothing that was read after they were raised.
 //! - **S6** A removed partition leaves no row, no name in the listings and nothing in its Merkle tree. No later dot
@@ -217,7 +216,7 @@ struct WriteLimits {
 /// [`registers`](Self::registers).
 pub struct Store {
     core: Arc<StoreCore>,
-    /// The progress of background rebuilds.
+    /// The progress of background tasks that scan many rows, such as building the missing Merkle trees.
     passes: Mutex<rebuild::Passes>,
     /// The progress of removing the rows from before a change of their bucket's mode.
     sweep: Sweep,
@@ -293,7 +292,7 @@ impl Store {
         starts.record_start(actor);
 
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
-        // No bucket uses leases, which would let the leader of a register serve reads alone.
+        // The empty list says that no bucket has leases, which let the leader of a linearizable key serve reads alone.
         store.registers().set_leased_factors([]);
         store
     }
@@ -329,7 +328,7 @@ impl Store {
         let core = &store.core;
         core.indexes.load(&*core.engine).unwrap_or_default();
 
-        // There is no verdict on the start to wait for, so the store serves at once.
+        // There is no verdict on the start to wait for, so this does what `begin` does. `serve` sets `core.serving`.
         core.recovery.begin_checking_reports(starts);
         let trees = Trees::new(partitions, scan::has_no_objects(&*core.engine));
         core.serve(actor, trees).expect("invariant: a store without a directory writes no files");
@@ -396,7 +395,7 @@ impl Store {
             return Ok(());
         }
 
-        // This stores the verdict, and the partitions that it distrusts. It returns the saved Merkle trees, if usable.
+        // This saves the verdict and the partitions that it distrusts, and returns the saved Merkle trees if usable.
         let trees = match lifecycle.begin(verdict, partitions, &*core.engine)? {
             Some(saved_trees) => saved_trees,
             None => Trees::new(partitions, scan::has_no_objects(&*core.engine)),
@@ -404,7 +403,7 @@ impl Store {
         core.recovery.eligibility.set(lifecycle.directory.untrusted());
         core.serve(lifecycle.directory.start().instance, trees)?;
 
-        // The disk reports of peers can be checked only now, because that needs the partitions.
+        // From here on, a peer that remembers more of this disk than its `starts` shows that the disk is an old copy.
         core.recovery.begin_checking_reports(lifecycle.directory.starts());
         Ok(())
     }
@@ -471,9 +470,9 @@ impl Store {
         self.core.published_row(row)
     }
 
-    /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this
-    /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing:
-    /// its own callback got the error.
+    /// Makes all earlier writes durable, including those that were acknowledged before their fsync. `done` gets an
+    /// error if the sync fails, or if a write that is still queued fails. A write that had failed before the call is
+    /// not reported again.
     pub fn sync(&self, done: WriteCallback) -> Result<(), EngineError> {
         self.core.sync(done)
     }

@@ -22,7 +22,8 @@
 //! B:7       A:9       y under a new dot such as B:10, covering A:9 and B:7
 //! ```
 //!
-//! Meanwhile both PUTs are stored, and they stay if their second rounds race as well. So their versions are marked as
+//! The second rounds of two PUTs can race as well, and there is no third round. Both versions then stay stored. To hide
+//! that from readers, the versions of unconditional blind PUTs to a strict majority are marked as
 //! plain overwrites, of which readers get only the latest (docs/internals/versions.md#overwrites).
 //!
 //! The methods belong to the state machine `Write`, which calls them in this order:
@@ -53,7 +54,7 @@ impl Write {
             return;
         }
 
-        // This node coordinates as a fallback, and knows nothing of what the replicas hold.
+        // Rare: this node is no replica of the key, and coordinates as a fallback. It ignores the reports.
         if self.is_fallback() {
             return;
         }
@@ -74,7 +75,7 @@ impl Write {
         }
     }
 
-    /// Whether readers will get the versions that replicas report in this round as siblings of the write.
+    /// Whether the response must count the versions that replicas report in this round as siblings of the write.
     fn leaves_siblings(&self) -> bool {
         // This kind of write replaces only what it has seen, and never has a second round.
         if self.kind.concurrent_versions == ConcurrentVersions::Siblings {
@@ -82,10 +83,9 @@ impl Write {
         }
         let Phase::SecondRound(second) = &self.phase else { return false };
 
-        // There is no third round, so what the replicas report now stays. A rewritten version has a context, so it
-        // leaves siblings like any write with a context. The exception is that readers get only the latest version
-        // anyway: with last writer wins, or if the version is marked as a plain overwrite (an unconditional blind PUT
-        // to a strict majority).
+        // There is no third round, so what the replicas report now stays. It is counted only for a rewritten PUT. That
+        // was stored with a context, and so reports its siblings like any write with a context. It is not counted if
+        // readers get only the latest version anyway: with last writer wins, or among plain overwrites.
         let readers_get_one_version = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
         second.rewrite.is_some() && !readers_get_one_version
     }
@@ -103,8 +103,8 @@ impl Write {
             return self.succeed(actions);
         }
 
-        // The usual case. Up to `exclusive_until`, the client is still waiting for this node and no other node carries
-        // out the request. So the client cannot have written again, and it is safe to cover what was reported.
+        // The usual case. Until the time `exclusive_until`, the client is still waiting for this node, and no other
+        // node carries out the request. So no reported version can be the client's next write, and all may be covered.
         if now < self.exclusive_until {
             return self.begin_second_round(now, actions);
         }
@@ -122,6 +122,7 @@ impl Write {
     }
 
     fn begin_second_round(&mut self, now: Now, actions: &mut Actions) {
+        // `settle_concurrent_versions` has checked the time, and runs only while the client has no response.
         assert!(
             !self.is_answered && now < self.exclusive_until,
             "C12: a write covers nothing that its client wrote later"
@@ -137,6 +138,7 @@ impl Write {
         let is_first_durable = round.here == LocalCommit::Durable;
         let rewrite = self.cover_or_rewrite(&mut round, &concurrent_versions);
         let is_rewritten = rewrite.is_some();
+        // This object still has the first round's dot. It covers the concurrent versions, unless a rewrite is pending.
         let object = round.version.object.clone();
         let second = SecondRound { round, rewrite, first_object: object.clone(), is_first_durable };
         self.phase = Phase::SecondRound(Box::new(second));
@@ -182,8 +184,9 @@ impl Write {
 
     /// Rare: handles the result of this node's store for the first round, if it arrives after the second has begun.
     ///
-    /// It is no vote. But a hint may only hold an object that is durable here. So if the second round fails on this
-    /// node, the hints get the first round's object (`first_object`), provided that this result was a success.
+    /// That result is no vote in the second round, and matters only for hints, which may hold only an object that is
+    /// durable here. If this node's store fails the second round but has stored the first, the hints get
+    /// `first_object`, which has the first round's dot.
     pub(super) fn on_first_round_here(&mut self, event: &Event, actions: &mut Actions) {
         let is_durable = matches!(event, Event::Durable(Ok(())) | Event::MergedHere(Ok(())));
         if is_durable && let Phase::SecondRound(second) = &mut self.phase {

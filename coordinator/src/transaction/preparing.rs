@@ -8,12 +8,15 @@
 //! its intent from `c`, waits for `b`, and then prepares `c` again. No transaction waits while it holds a higher key,
 //! so there can be no deadlock (N7).
 //!
-//! But a transaction with many keys would always find one of them locked. So from its second conflict on it has
-//! *precedence*: it aborts the transactions of a lower *rank* that are in its way (N13). A transaction ranks higher if
-//! it was aborted before, and otherwise if it locks more keys.
+//! But a transaction with many keys could give way for ever, because one of them is always locked. So once it has found
+//! a locked secondary twice, it has *precedence*: it aborts the holders that have a lower *rank* (N13). A transaction
+//! ranks higher if it was aborted before, and otherwise if it locks more keys.
 //!
-//! Without conflicts, the path is: `lock_keys` prepares the primary, `on_prepared` prepares the secondaries, and
-//! `on_prepared` runs again and calls `validate`. That reads the keys that were left unlocked, and then commits.
+//! If no key is locked by another transaction, the path is short:
+//!
+//! 1. `lock_keys` prepares the primary.
+//! 2. `on_prepared` gets the reply, and prepares the other keys, the *secondaries*.
+//! 3. `on_prepared` gets their replies, and calls `validate`. That reads the keys that were left unlocked, and commits.
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
 //! methods return a `TransactionStep`: the calls on registers that the driver makes next, usually one for each of some
@@ -50,8 +53,8 @@ struct PrepareSetbacks {
 impl Transaction {
     /// Begins to lay the intents of an attempt, on the entries whose `locks` is set.
     ///
-    /// `locks` is set for every write. A check or a read normally leaves its key unlocked, and `validate` reads it. It
-    /// locks its key only after it has met busy writers. If no entry locks, this goes straight to `validate`.
+    /// `locks` is set for every write. A check or a read normally leaves its key unlocked, and `validate` reads it.
+    /// Such a key is locked only if it could not be validated, usually because it kept changing in an earlier attempt.
     pub(super) fn lock_keys(&mut self, moment: ClockReading) -> TransactionStep {
         let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
 
@@ -60,9 +63,9 @@ impl Transaction {
         self.wait_for(lowest)
     }
 
-    /// Encodes the transaction's rank in `attempt`, the number that its intents carry, so that a higher number has the
-    /// higher rank (N13). From the highest bit down, it holds whether the transaction was aborted before, the number of
-    /// locked keys, and random bits that break ties.
+    /// Encodes the transaction's rank in `attempt`, which is not a count but the id that its intents carry. A higher id
+    /// has the higher rank (N13). From the highest bit down, it holds whether the transaction was aborted before, the
+    /// number of locked keys, and random bits that break ties.
     fn set_rank(&mut self) {
         let locked_keys = self.entries.iter().filter(|entry| entry.locks).count() as u64;
         self.attempt = (locked_keys << RANDOM_BITS) | (self.attempt & RANDOM_MASK);
@@ -72,8 +75,10 @@ impl Transaction {
         }
     }
 
-    /// Prepares one entry. If another transaction holds the key, the driver waits for it (`waits`). Any other prepare
-    /// fails with `Locked` instead, unless it has precedence over the holder.
+    /// Prepares one entry, and lets the driver wait if another transaction holds the key (`waits`).
+    ///
+    /// The caller must have no intent on a higher key: either it has none yet, or it has given way. Prepares that are
+    /// sent from elsewhere never wait. They fail with `Locked`, unless they have precedence over the holder.
     fn wait_for(&mut self, entry: usize) -> TransactionStep {
         if !mutant("waits with higher keys") {
             let holds_higher = !self.intents_above(entry).is_empty();
@@ -97,12 +102,13 @@ impl Transaction {
         let is_secondary = entry != self.primary;
         let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
 
-        // A key's *receipts* show whether an earlier attempt has committed, but old ones are discarded. From cluster
-        // version 10 on (`can_ask_any_key`), each key replies whether it may have discarded this request's (`Lay`). At
-        // version 9, only the primary's key checks that, and refuses a retry if it cannot tell (`LayOrRefuse`).
+        // A retried transaction must not commit twice. A commit leaves a *receipt* on each written key, but keys
+        // discard old receipts, and are then *in doubt*. With `Lay`, a key takes the intent and reports its doubt. That
+        // needs cluster version 10 (`can_ask_any_key`). With the older `LayOrRefuse`, the primary's key refuses if in
+        // doubt.
         let purpose = if self.can_ask_any_key() {
-            // A transaction with unlocked keys takes effect when it validates them, which is before its commit. So
-            // reads must wait for its intents, instead of returning the old values (N12).
+            // A transaction with unlocked keys takes effect when it validates them, which is before its commit. A read
+            // between the two must not return the old values, so it has to wait for the intents (N12).
             let has_unlocked_keys = self.entries.iter().any(|entry| !entry.locks);
             PreparePurpose::Lay { blocks_reads: has_unlocked_keys }
         } else {
@@ -133,9 +139,11 @@ impl Transaction {
 
     /// Handles the replies to some prepares, each with its entry, and decides what follows.
     ///
-    /// An attempt can end here in two ways. `fail` answers the client at once, and then removes the intents. `abort`
-    /// aborts the primary first. If the primary was still there, the attempt has held its locks throughout, so what it
-    /// has found, such as a false condition, is valid (N9).
+    /// An attempt can end here in two ways, which both remove its intents:
+    ///
+    /// - `fail` answers the client at once. It is for failures such as an unreachable replica.
+    /// - `abort` is for answers that depend on what the attempt has read, such as a false condition. It answers only
+    ///   after it has found the primary still there, which proves that the locks have held throughout (N9).
     pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: ClockReading) -> TransactionStep {
         // `note_prepared` counts conflicts, which can give the transaction precedence.
         let had_precedence = self.has_precedence();
@@ -163,7 +171,8 @@ impl Transaction {
                 return self.read_lock_holder();
             }
 
-            // A transaction that has just gained precedence asks again at once, and this time aborts those in its way.
+            // The transaction normally gives way. But if these replies have given it precedence, it falls through, and
+            // prepares the locked keys again. This time the prepares carry its rank, and abort holders of a lower one.
             let has_gained_precedence = self.has_precedence() && !had_precedence;
             if !has_gained_precedence {
                 return self.give_way(entry);
@@ -176,8 +185,9 @@ impl Transaction {
             return self.call_each(TransactionPhase::Preparing, unprepared, Self::prepare_call);
         }
 
-        // All intents are laid. But if this may be a retry, and every written key may have forgotten an earlier commit,
-        // a commit could apply the request twice (N8). The client is then told that the outcome is forgotten.
+        // All intents are laid. Rare: the request may be a retry, and every written key may have discarded the receipt
+        // of an earlier commit (`is_in_doubt`). A commit could then apply the request twice (N8), so the client is told
+        // that the outcome is forgotten.
         if !self.is_known_to_be_new() {
             return self.abort(AbortReason::Answer(Err(self.forgotten())), moment);
         }
@@ -239,6 +249,7 @@ impl Transaction {
         self.act_on_intents(TransactionPhase::GivingWay(locked), higher, &Action::Remove)
     }
 
+    /// Handles the replies to the removals of `give_way`, and then waits for the entry `locked`.
     pub(super) fn on_given_way(&mut self, replies: Vec<(usize, Reply)>, locked: usize) -> TransactionStep {
         for (entry, reply) in replies {
             // The attempt cannot continue after a removal has failed:

@@ -24,9 +24,14 @@
 //! `locks` says whether it needs an intent, `intent` whether it has one, and `observation` what the last pass saw.
 //!
 //! Most methods return a `TransactionStep`: the calls that the driver makes next, or the answer. `call_each` makes one
-//! call for each of some entries, and the phase that it is given decides which method gets the replies. `fail` and
-//! `abort` both remove the intents. `fail` answers at once. `abort` first confirms that the locks were held throughout,
-//! and then answers or begins the next attempt, as its `AbortReason` says.
+//! call for each of some entries, and the phase that it is given decides which method gets the replies.
+//!
+//! A pass begins in `read_first_pass` or `validate`. `continue_pass` and `on_reads` then alternate, one batch of keys
+//! at a time, and `on_first_pass` or `on_validation` ends it.
+//!
+//! Without a commit, an attempt ends in `fail` or `abort`, which both remove its intents. `fail` answers at once.
+//! `abort` first confirms that the locks have held throughout, and then answers or begins the next attempt, as its
+//! `AbortReason` says. Despite its name, `abort` is also how `Checks` and `Reads` succeed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -106,7 +111,8 @@ pub(super) struct ReadPass {
     unread: Vec<usize>,
     /// The values for the client.
     reads: Vec<ReadAnswer>,
-    /// The entries that a read cannot validate, and that must be locked. `on_reads` finds the two rare reasons.
+    /// The entries that a read cannot validate, and that must be locked. Both reasons are rare: waiting for the key
+    /// could deadlock, or this node's clock cannot tell whether its value has expired.
     must_lock: Vec<usize>,
     /// The entries that have changed since the last pass.
     changed: Vec<usize>,
@@ -142,12 +148,16 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Finds out who has locked the key that a reader (kind `Reads` or `Checks`) wants to lock. `on_lock_holder` gets
-    /// the reply.
+    /// Reads the intent on a key that a reader (kind `Reads` or `Checks`) has failed to lock.
     ///
-    /// This and the next two methods run only under contention: the reader has had to resort to locks, and has found
-    /// the lowest key that it locks, its `primary`, taken. `ignores_intent` makes the driver return the key's intent,
-    /// instead of waiting for it or removing it.
+    /// This and the next two methods are a rare side path, outside any pass:
+    ///
+    /// 1. A reader's keys keep changing, so it resorts to locks.
+    /// 2. The lowest key that it locks, its `primary`, is held by another transaction. This method finds out by which.
+    /// 3. If the holder is a writer, `on_lock_holder` tries to lock the key again.
+    /// 4. If it is another reader, its locks keep the writers away, so `read_under_other_locks` tries without locks.
+    ///
+    /// `ignores_intent` makes the driver return the key's intent, instead of waiting for it or removing it.
     pub(super) fn read_lock_holder(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| RegisterCall {
             ignores_intent: true,
@@ -185,7 +195,8 @@ impl Transaction {
     /// That reader's locks keep the keys from changing for this reader too. If readers waited for each other instead,
     /// they would take turns, and keep the writers out for all that time.
     fn read_under_other_locks(&mut self, moment: ClockReading) -> TransactionStep {
-        // The primary is locked before all other keys, and this reader has just failed to lock it.
+        // `holds_primary` is true if this attempt has its intent on the primary. That intent is laid before all others,
+        // and has just been refused, so the attempt has no intents to remove.
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
 
@@ -201,6 +212,7 @@ impl Transaction {
 
     /// Reads the unlocked keys while all other keys have their intents.
     pub(super) fn validate(&mut self, moment: ClockReading) -> TransactionStep {
+        // `lock_keys` leads here only once every entry with `locks` has its intent.
         let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.intent.is_some());
         assert!(is_prepared, "invariant: checks are validated after the intents are laid (N10)");
 
@@ -213,6 +225,7 @@ impl Transaction {
         ReadPass {
             kind,
             began,
+            // A check on a locked key was evaluated with its intent. But `Reads` needs the values of locked keys too.
             unread: self.entries_where(|entry| !entry.locks || returns_values),
             reads: Vec::new(),
             must_lock: Vec::new(),
@@ -235,6 +248,7 @@ impl Transaction {
             // can change.
             TransactionKind::Reads if pass.kind == PassKind::Validation => pass.unread.len(),
             TransactionKind::Reads => READS_AT_ONCE,
+            // `terms` has the driver's settings for this transaction. It chooses this limit by the size of the values.
             TransactionKind::Checks | TransactionKind::Writes => self.terms.checks_at_once,
         };
         let batch_len = batch_max.min(pass.unread.len());
@@ -373,6 +387,7 @@ impl Transaction {
         changed_before.push(changed);
 
         let validations = changed_before.len();
+        // Another pass may find the changed keys at rest. `validations_max` is normally `VALIDATIONS_MAX`.
         if must_lock.is_empty() && validations < self.terms.validations_max {
             reached("validations repeated");
             let next_pass = ReadPass { changed_before, ..self.new_pass(PassKind::Validation, moment) };

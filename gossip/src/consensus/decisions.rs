@@ -10,12 +10,12 @@
 //! [`Decisions`] combines the two Paxos roles of one node, the `acceptor` and the `proposer`. The modules `topology`,
 //! `reports` and `recover` work out which topology to propose.
 //!
-//! Two failures go beyond what Paxos tolerates:
+//! Two rare failures go beyond what Paxos tolerates:
 //!
 //! - A node that was restored from an old copy of its disk *lacks votes*: it may have forgotten how it voted, and could
-//!   break a promise. A node cannot tell that by itself, so it *abstains* from voting after each start. That usually
-//!   ends when the other members confirm that its disk is the latest. Otherwise it ends when the node learns a value
-//!   that was decided since its start (G14).
+//!   break a promise. A node cannot tell that by itself, so it *abstains* from voting after each start (G14). Usually
+//!   the other members soon confirm that its disk is the latest, and the caller calls `confirm_disk`. Otherwise the
+//!   node abstains until it learns a value that was certainly decided after its start (see `on_vote`).
 //! - If a majority of the voters is lost for good, nothing can be decided. A *recovery* then continues the chain, with
 //!   the agreement of all remaining members, the *survivors* (G16).
 //!
@@ -153,8 +153,9 @@ impl<T: Decided> Decisions<T> {
     /// Notes that the disk is an old copy, so votes may be missing. If the node restarts before the state is durable,
     /// the caller must call this again.
     ///
-    /// A proposal under way ends. The node uses the responses to its own proposal to learn which decisions are still
-    /// open (see `on_vote`). Responses from before this call cannot show that a decision is still open now.
+    /// The node then abstains until it learns a value that is decided after this call. It recognises such a value by
+    /// the responses to its own proposal (see `on_vote`). Responses from before this call are too old for that, so a
+    /// proposal under way ends.
     pub fn distrust_disk(&mut self) {
         self.acceptor.distrust_disk();
         self.end(Outcome::NoMajority);
@@ -231,9 +232,12 @@ impl<T: Decided> Decisions<T> {
         let response = self.acceptor.handle(request);
         self.end_if_decided();
 
-        // Rare: the request was for a recovery, and this node has agreed, which changes `recovery`. It then abandons
-        // its own ordinary proposal (G16). That proposal may have counted votes that the voters' disks have since
-        // forgotten, and the recovery would replace whatever it decided.
+        // Rare: `recovery` is the last recovery that this node has agreed to, and the request has changed it. The node
+        // then abandons its own ordinary proposal (G16). Otherwise:
+        //
+        // 1. The proposal has got votes from voters that have since been lost, or restored from old disks.
+        // 2. It completes its majority with them, and this node acts on the decided value.
+        // 3. The recovery takes effect, and replaces that value.
         let has_joined_recovery = self.state().recovery != recovery_before;
         if has_joined_recovery && !self.is_proposing_recovery() {
             self.withdraw();
@@ -292,8 +296,8 @@ impl<T: Decided> Decisions<T> {
         // 1. The node starts, and may have forgotten votes. It knows value 7, and proposes a successor.
         // 2. A majority promises the ballot without having accepted any value. So 8 was not decided yet, and
         //    `without_successor` returns the position of 7.
-        // 3. Before its start, the node can therefore have voted on 8, but not on 9. Once it learns 8, it may vote
-        //    again.
+        // 3. Voting on 9 begins only once 8 is decided, so the node cannot have forgotten a vote on 9. When the
+        //    acceptor learns 8, it ends the abstention.
         if let Some(position) = proposer.without_successor() {
             self.acceptor.note_without_successor(position);
         }

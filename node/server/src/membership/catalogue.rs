@@ -11,10 +11,12 @@
 //!    it. Only the revocation of a token takes effect before it is on disk.
 //! 4. The edit returns the members that have confirmed it.
 //!
-//! So a node has two editions, which differ while it waits for its disk:
+//! So a node has two editions. If n1 has learnt edition 8 and is still saving it:
 //!
-//! - The *latest* is the last that it has heard of: `machine.state().known`.
-//! - The one *in force* is on disk, and requests use it: `writes.durable`, and in that `votes.known`.
+//! | edition | epoch | meaning | where it is in `CatalogueChain` |
+//! |---|---|---|---|
+//! | the *latest* | 8 | the last that the node has heard of | `machine.state().known` |
+//! | the one *in force* | 7 | it is on disk, and requests use it | `writes.durable`, and in that `votes.known` |
 //!
 //! An edition holds only the recent changes. The other entries are in a *base* that many editions share, and that a
 //! node fetches separately if it lacks it.
@@ -61,8 +63,8 @@ const EDIT_MAX: Duration = Duration::from_secs(13);
 /// Interval at which a node proposes its amendments.
 const AMEND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Computes an edit from the current entries. Its `Writes` are the entries to set or remove, and are neither disk
-/// writes nor clients' writes of keys.
+/// Computes an edit from the current entries. `Writes` holds its *changes*: the entries to set or remove. It is
+/// unrelated to `durable::Writes`, which saves files, and to the clients' writes of keys.
 type Apply = Box<dyn FnMut(&dyn Entries) -> Writes + Send>;
 
 /// An edit for which a client waits.
@@ -86,13 +88,13 @@ impl Edit for PendingEdit {
 impl Membership {
     /// Changes entries of the catalogue.
     ///
-    /// `edit` reads the current entries and fills in the writes. It may be called several times. Returns the result of
-    /// the call whose writes were decided, and the members that have these writes in force.
+    /// `edit` reads the current entries and fills in its changes (`Writes`). It may be called several times. Returns
+    /// the result of the call whose changes were decided, and the members that have them in force.
     pub(crate) async fn edit<T: Send + 'static>(
         &self,
         edit: impl Fn(&dyn Entries, &mut Writes) -> Result<T, BucketError> + Send + 'static,
     ) -> Result<(T, BTreeSet<NodeId>), BucketError> {
-        // The task only sees the writes. The result of each call is left here, replacing the previous one.
+        // The task only sees the changes. The result of each call is left here, replacing the previous one.
         let last_result = Arc::new(Mutex::new(None));
         let result_slot = last_result.clone();
         let apply = Box::new(move |entries: &dyn Entries| {
@@ -164,7 +166,7 @@ impl CatalogueChain {
             return Amendments::new();
         }
 
-        // An edition that descends from the one in force has lost nothing, unless something was missing already.
+        // The usual case: the latest edition was built on the one in force, and that one needed no amendments.
         if durable.amendments.is_empty() && self.machine.state().known.descends_from(&durable.votes.known) {
             return Amendments::new();
         }
@@ -203,8 +205,8 @@ impl Member {
             return;
         }
 
-        // `self.chain` has the decisions on the topology, and the topology has the cluster version. The topology on
-        // disk counts if there is one.
+        // `self.chain` is about the topology, not the catalogue. The cluster version comes from the topology on disk,
+        // or from the one in use if none is saved yet.
         let version = self.chain.durable().unwrap_or(&self.chain.in_force).cluster_version();
         let is_too_early = version < ClusterVersion::CATALOGUE && stored.is_none();
         if is_too_early || self.catalogue.is_some() {
@@ -220,7 +222,8 @@ impl Member {
             next_amendment: Duration::ZERO,
         });
 
-        // `store` begins to write the state to disk if it has changed. It does not wait.
+        // `None` says that no edition was in force before. `self.store::<T>()` has nothing to do with the key-value
+        // store: it begins to save the state `T` to its files if that has changed, and does not wait.
         self.put_catalogue_in_force(None);
         self.store::<StoredCatalogue>();
     }
@@ -239,8 +242,8 @@ impl Member {
     /// Whether this node has joined an existing cluster, and still has only its own empty catalogue. Until it has a
     /// member's catalogue, it must neither serve requests nor pass its own on (G27).
     pub(super) fn lacks_catalogue(&self) -> bool {
-        // Every node prepares its partition transfers before it first serves, and records that on disk. So
-        // `has_prepared` means that this node has got past this check before, perhaps in an earlier process.
+        // `has_prepared` is false only if this node has never served: it is set, durably, just before the first time. A
+        // node that has served must have had the catalogue.
         if self.task.transfers.has_prepared() {
             return false;
         }
@@ -271,7 +274,8 @@ impl Member {
     pub(super) fn tick_catalogue(&mut self) {
         let this = self.task.this.id;
         let topology = self.chain.decisions.known();
-        // This node is *forgotten* if the voters were restored from disks that are older than its join.
+        // Rare: this node is *forgotten* if the topology lacks it only because the voters were restored from disks that
+        // are older than its join.
         let is_forgotten = self.is_forgotten();
         let silent = self.silent_members_during_edits(topology);
         // This is the round trip to the farthest member.
@@ -281,14 +285,13 @@ impl Member {
 
         let Some(catalogue) = &mut self.catalogue else { return };
 
-        // While its writes fail, this node cannot vote, and so counts as down.
+        // After a failed save, this node pauses its saves. It cannot store a vote meanwhile, and so counts as down.
         if self.task.now() < catalogue.writes.paused_until {
             situation.down.insert(this);
         }
 
-        // A node proposes its amendments if it is a member, or if it is forgotten. A member that the cluster has given
-        // up (`Lost`) does not, because such members may have gone on deciding among themselves, and those entries do
-        // not count.
+        // A member or a forgotten node proposes its amendments. A member that the cluster has given up (`Lost`) must
+        // not. Lost members may have gone on deciding among themselves, and would bring back entries that do not count.
         let is_member = topology.member(this).is_some_and(|member| member.role != Role::Lost);
         let may_amend = self.serving && (is_member || is_forgotten);
         // If the edition comes from a later topology than this node's (`is_ahead_of`), this node may be lost without
@@ -366,7 +369,8 @@ impl Member {
         // The callback runs once the machine's present state is on disk, or saving it has failed. `written` says which.
         self.once_durable::<StoredCatalogue>(move |member, written| {
             if announces_edition && member.has_writes_before_fences() {
-                // This withholds the confirmation, and makes the sender repeat its request.
+                // Rare: a client write that began before a fence is still under way, and could slip past it.
+                // `Abstained` withholds the confirmation, and makes the sender repeat its request.
                 let abstained = CatalogueResponse::Decision(decisions::DecisionResponse::Abstained);
                 respond(member, Message::CatalogueAnswer(Box::new(abstained)));
             } else {
@@ -375,7 +379,8 @@ impl Member {
         });
     }
 
-    /// Whether client writes that began before the buckets' fences came into force are still under way.
+    /// Whether client writes that began before the buckets' fences came into force are still under way. A *fence* keeps
+    /// writes out of a bucket while its mode or N changes.
     fn has_writes_before_fences(&self) -> bool {
         let earlier = self.catalogue.as_ref().and_then(|catalogue| catalogue.writes_before_fences);
         earlier.is_some_and(|earlier| !self.task.store.are_done(earlier))
@@ -420,8 +425,8 @@ impl Member {
     }
 }
 
-// `store` calls `unsaved`, runs the closure that it returns to write the files, and then calls `on_stored` with the
-// state that was on disk before.
+// `Member::store` calls `unsaved`, and runs the closure that it returns on the file thread. Once the files are written,
+// it sets `writes.durable` to the new state, and calls `on_stored` with the old one.
 impl DurableState<Member> for StoredCatalogue {
     const NAME: &str = "bucket properties, tokens and this node's votes on them";
 

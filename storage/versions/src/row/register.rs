@@ -8,14 +8,17 @@
 //! A leader sometimes writes the present value again under a new dot, for example to have a majority accept it in its
 //! own round. Clients must not see a new ETag or context for that, so they know a version by its first dot, its *name*.
 //!
-//! Much of the file keeps a write from being applied twice. A write can have several *attempts*, in two ways:
+//! A new request takes the path `evaluate`, `evaluate_anew`, `write`. The rest of the file keeps a write from being
+//! applied twice. A write can have several *attempts*, in two ways:
 //!
-//! - The *client* gets no response, and sends a new request with the same `Idempotency-Key`.
-//! - A *node* gets no response from the leader, and sends the same request again. `attempted_after` is then set.
+//! | who got no response | what it does | how the leader can tell | response if already applied |
+//! |---|---|---|---|
+//! | the client | *retries* with the same `Idempotency-Key` | `attempt.is_retry`, if marked | `Replayed` |
+//! | a forwarding node | *resends* the same request | `attempted_after` is set | `Written` |
 //!
 //! An attempt that is applied leaves a receipt in the row, and `RequestHistory` holds the decoded receipts. Say an
 //! addition of 1 has made the number 8. A later attempt finds the receipt, and gets 8 again without adding. If it finds
-//! none, it is evaluated as new, unless the row may have forgotten the receipt. It is then refused.
+//! none, it is evaluated as new. But rows forget old receipts, so an attempt is refused if its receipt may be gone.
 //!
 //! The register is an `Object`, and `register()` returns its one version. A write is a `Change`, and `facts` is what
 //! this node knows, such as the time and the cluster version. A *renewal* is a write that only sets a new TTL.
@@ -201,10 +204,10 @@ pub fn evaluate<'a>(
 
     let history = RequestHistory::of(current, facts);
     let earlier = match find_earlier_attempt(&history, current, change, attempted_after, facts) {
-        // Rare: the lines of a batch on one key must apply in order, and a later line has already taken effect here.
-        // But that later line may be on this leader's disk alone, while the other replicas have applied the present
-        // one. An `Err` would go straight to the client. So the refusal is returned as an outcome, which a majority
-        // must confirm first.
+        // Rare: the lines of a batch on one key must apply in order. Say the first line is retried, and this row has
+        // only the receipt of the second. That may be so on this leader's disk alone, while the other replicas have
+        // applied the first. An `Err` would go straight to the client. So the refusal is returned as an outcome,
+        // which is sent only once a majority has this row.
         Err(Refusal::Overtaken) => {
             return Ok(RegisterVerdict::Keep(UnchangedRegister { outcome: RegisterOutcome::Overtaken, history: None }));
         }
@@ -244,8 +247,9 @@ fn replay(
     mut history: RequestHistory,
     facts: &WriteFacts<'_>,
 ) -> RegisterVerdict<'static> {
-    // A write responds with the dot in its receipt. But a renewal keeps the name of the version that it renews, so it
-    // responds with the present version's name, unless that version was written after the renewal.
+    // The response names a version. For a write, that is the dot in its receipt. But say version 5 was renewed under
+    // the dot 6. The receipt has 6, and clients still know the version as 5, so the response must say 5. If a newer
+    // value has replaced that version (`is_not_before` is false), only the receipt's dot is left.
     let dot = match current.register() {
         Some(version) if change.renews() && earlier.is_not_before(version) => version.name(),
         _ => earlier.dot,
@@ -256,8 +260,9 @@ fn replay(
         RegisterOutcome::Written { dot, sum: earlier.sum }
     };
 
-    // Another attempt may still be under way, and must find the receipt. So the receipt is marked as retried, which
-    // keeps it for longer, and the present version is written again to carry that mark to a majority.
+    // The client has retried, so another of its attempts may still wait in a frozen node, and must find the receipt.
+    // `record_retry` marks the receipt so that it is kept for longer. The present version is written again only to
+    // carry that mark to a majority.
     if change.attempt.is_retry
         && let Some(version) = current.register()
     {
@@ -329,9 +334,10 @@ fn find_earlier_attempt(
     // `check_attempt` looks up the receipt with the write's id. It fails for a client's retry that might count twice,
     // and for a line of a batch that is out of order.
     if let Some(earlier) = history.check_attempt(change, facts)? {
-        // A script may send the same `Idempotency-Key` with all its renewals. If each only got the first outcome, the
-        // value would expire, so a renewal can be new in spite of a receipt (`renews_again`). It is never new if a node
-        // has resent it (`attempted_after`).
+        // The request normally gets the outcome in its receipt. The exception is a script that sends one
+        // `Idempotency-Key` with all its renewals: if none but the first were applied, the value would expire. So a
+        // renewal is applied again if no node has resent it, and `renews_again` finds that it is not a retry or a
+        // delayed attempt, and that the value is still the same.
         let is_new_renewal = attempted_after.is_none() && retry::renews_again(change, current, &earlier);
         let overlooks_renewals = mutant("recalls no renewal");
         let is_overlooked = overlooks_renewals && change.renews();
@@ -351,13 +357,14 @@ fn find_earlier_attempt(
     // 2. After many other writes, the row forgets the receipt.
     // 3. The node sends the addition to the next leader, and it would count twice.
     //
-    // The row records the highest counter and the latest time among the receipts that it has forgotten. The lost
-    // receipt would have a counter above `attempted_after`. Its time would be no earlier than `asked_us`, when the
-    // first node began the client's request (0 if unknown), because no attempt dates its receipt before that.
+    // The row records how far it has forgotten, say up to the counter 40 and the time 10:00. Either can prove that the
+    // request is new:
     //
-    // So refuse only if the row has forgotten that far by both measures. Say it has forgotten up to counter 40 and
-    // 10:00. A request with `attempted_after` 45 is new. So is one that began at 10:01, even if its node knew no
-    // counter.
+    // - Its receipt would have a counter above `attempted_after`. If that is 45, the receipt would still be here.
+    // - Its receipt would be dated no earlier than `asked_us`, when the first node began the request (0 if unknown). If
+    //   that is 10:01, the receipt would still be here.
+    //
+    // The request is refused if neither does.
     if let Some(counter) = attempted_after {
         let asked_us = change.attempt.asked_us;
         let may_lack_by_time = asked_us == 0 || history.receipts.may_lack_since(id, asked_us);

@@ -11,14 +11,15 @@
 //! A row key begins with its token, so a partition is one range of row keys. Throughout, `without` names the regions
 //! that the backup leaves out, because they are out of reach. It is usually empty.
 //!
-//! Three things change what a page contains:
+//! A page usually has the rows as they are stored. Say this node stores the rows a, b and c:
 //!
-//! - An incremental backup lists the rows that it already has, as `known`. For those, the page has only the token and
-//!   the digest.
-//! - A request can name a *snapshot* of the linearizable buckets, so that the backup has all of a transaction or
-//!   nothing of it. Each member keeps its store as it was at that moment, which is its *part* of the snapshot. The rows
-//!   of those buckets are scanned like any others, and then *rewound*: replaced with their versions in the snapshot.
-//! - Intents, the provisional changes of transactions, are removed.
+//! | row | its situation | the page has |
+//! |---|---|---|
+//! | a | An earlier backup has it, so the request lists it in `known`. | only its token and digest |
+//! | b | It has an *intent*, the provisional change of a transaction. | b without the intent |
+//! | c | It is linearizable, and was written after the request's snapshot. | c as it was in the snapshot |
+//!
+//! A *snapshot* is one moment in all linearizable buckets, so that a backup has all of a transaction or nothing of it.
 //!
 //! An `interrupted` error says that this replica cannot send now, but the backup may continue later or elsewhere.
 
@@ -114,6 +115,7 @@ impl Backups {
         let without = &request.without.clone();
         let mut snapshot = None;
         if let Some(id) = request.snapshot {
+            // This node's *part* of the snapshot is its store as it was at that moment.
             let part = self.part_for(id, partition).ok_or(BackupError::SnapshotLost)?;
             snapshot = Some((id, part));
         }
@@ -123,8 +125,8 @@ impl Backups {
         if request.source.is_none() {
             self.check_servable(&view, partition, without)?;
 
-            // `synced` has the replicas whose writes were fetched. `check_replicas` fails unless every majority
-            // includes one of them, because an acknowledged write could otherwise be missing.
+            // `synced` has this node, and the replicas whose writes it has fetched. `check_replicas` fails unless every
+            // majority includes one of them, because an acknowledged write could otherwise be missing.
             let synced = self.catch_up(&view, &[partition], without).await?;
             self.check_replicas(&view, partition, &synced[&partition], without)?;
             if snapshot.is_some() {
@@ -148,9 +150,9 @@ impl Backups {
     /// Fails unless the replicas with which this node has caught up have every write of the partition's *registers*,
     /// the keys of linearizable buckets.
     ///
-    /// This is stricter than `check_replicas` if regions are left out: a snapshot must be exact, so those regions'
-    /// replicas still count here when majorities are formed. Otherwise the snapshot cannot be served, which is reported
-    /// as `SnapshotLost`.
+    /// This differs from `check_replicas` only if regions are left out. That check then ignores the replicas in those
+    /// regions. A snapshot must be exact, so this one still requires a synced replica in every majority of all
+    /// replicas.
     fn check_register_replicas(
         &self,
         view: &View,
@@ -189,6 +191,8 @@ impl Backups {
         let (mut scanned, request) = scanning.await.expect(ENDS).map_err(unreadable)?;
 
         if let Some((id, part)) = snapshot {
+            // The scan has read the present rows. This replaces the registers among them with their versions in the
+            // snapshot.
             scanned = self.rewind_to_snapshot(id, part, partition, scanned).await?;
         }
 
@@ -243,9 +247,10 @@ impl Backups {
     }
 }
 
-/// Whether this node is a replica of a row's key. It may have other rows too, such as those of a bucket that lives only
-/// in an absent region. They may be stale, because this node receives no deletes for them. A row key that cannot be
-/// decoded counts as this node's.
+/// Whether this node is a replica of a row's key. A row key that cannot be decoded counts as this node's.
+///
+/// A node can store rows of which it is no replica, such as those of a bucket that lives only in an absent region. They
+/// may be stale, because this node receives no deletes for them.
 pub(super) fn is_replica_of_row(buckets: &Buckets, view: &View, row: &Bytes) -> bool {
     let Ok(key) = Key::from_row(row.clone()) else { return true };
 
@@ -299,6 +304,8 @@ fn to_page(
     let mut has_commit = false;
 
     for (row, envelope) in scan.rows {
+        // Rare: regions are left out. The source is then not a replica of the buckets that live only there, and any
+        // rows that it has of them may be stale.
         if !request.without.is_empty() && !is_replica_of_row(buckets, view, &row) {
             continue;
         }
@@ -308,9 +315,9 @@ fn to_page(
             return Err(StoreError::Damaged);
         };
 
-        // The XOR of the digests of all pages must equal the partition's Merkle root, by which a later backup
-        // recognises an unchanged partition. So it covers the rows as they are stored: with their intents, and
-        // including the leftovers in a conversion's staging bucket, which are not sent.
+        // The XOR of the `digest` of all pages must equal the partition's Merkle root, by which a later backup
+        // recognises an unchanged partition. So a row is hashed as it is stored, with its intent, even if it is not
+        // sent: the leftovers in the temporary *staging bucket* of a conversion are hashed, and then skipped.
         digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
         if Conversion::is_staging_bucket(key.bucket()) {
             continue;
@@ -323,14 +330,15 @@ fn to_page(
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
 
-        // An intent is a transaction's provisional change. The page tells the backup if any row has a committed intent,
-        // whose transaction may be only half applied.
+        // An intent is a transaction's provisional change. If it is committed, the transaction may be applied to only
+        // some of its keys so far. `has_commit` lets the backup report that it may contain half of a transaction.
         has_commit |= object.intent().is_some_and(|intent| intent.is_committed());
 
         // No restore needs an intent, and earlier releases could not read the row.
         let envelope = if object.intent().is_some() { object.without_intent().encode() } else { envelope };
 
-        // A row that an earlier backup already has is only named.
+        // A row that an earlier backup already has is only named: by its token, and the checksum of the envelope that
+        // would be sent.
         let id = (key.token().0, Object::digest(&envelope).unwrap_or_default());
         if request.known.binary_search(&id).is_ok() {
             rows.push(PageRow::Known(id));
@@ -405,11 +413,13 @@ fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>)
             _ => range_start.clone(),
         };
 
+        // The store's page does not stop at the end of the range, so it is cut there. `page.last` is the last row key
+        // that the store has read, and `page.complete` says that the target has no hints after that.
         let page = store.hints().page(target, after.as_deref(), ROWS_MAX, BYTES_MAX)?;
         let in_range = page.hints.into_iter().take_while(|hint| hint.key.token() <= last);
         let rows: Vec<_> = in_range.map(|hint| (hint.key.row().clone(), hint.object)).collect();
 
-        // The page is full, and this target may have more hints in the range.
+        // The store has stopped at its size limit within the range, so this target may have more hints there.
         if !page.complete
             && let Some(last_row) = page.last
             && token_of(&last_row) <= last

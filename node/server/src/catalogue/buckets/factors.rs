@@ -15,13 +15,18 @@
 //! `factors()` has one N for each bucket: the one whose replicas have all writes. `in_force()` is the set of every N
 //! that requests use, over all buckets.
 //!
-//! A first N is the bucket's own, or the default N. The default is resized in the same way, and takes along the buckets
-//! that follow it. The maps here list it like a bucket with the empty name (`Topology::DEFAULTS`), which stands for all
+//! A first N has the type `FirstN`, which also says where the number came from:
+//!
+//! - `Own(3)`: the bucket was given an N of its own.
+//! - `Default(3)`: the bucket follows the default N, which was 3 at bootstrap. If the default is resized to 5, this
+//!   bucket gets N=5 with it, and its first N stays `Default(3)`.
+//!
+//! The maps here list the default like a bucket with the empty name (`Topology::DEFAULTS`), which stands for all
 //! buckets that are not listed.
 //!
-//! Most buckets simply have the default N. So the functions here do not go through all buckets (`by_name`), but only
-//! through the `unusual` ones: those that began with an N of their own, are marked for a resize, or are *fenced*, that
-//! is, paused while they are empty and get another mode or N.
+//! Most buckets simply follow the default. So the functions here do not go through all buckets (`by_name`), but only
+//! through the `unusual` ones: those whose first N is `Own`, whose `n` has changed while they had data, or that are
+//! *fenced*, that is, paused while they are empty and get another mode or N.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -64,9 +69,9 @@ impl Buckets {
         let topology = self.topology.load();
         let mut factors = BTreeMap::new();
 
-        // The topology is `None` until this node has one.
         for (name, first) in self.first_factors(unusual) {
-            // `n_with_all_writes` picks the N whose replicas have all writes: the old one until a resize has finished.
+            // `replication` is the bucket's N before and after its resize, or twice its first N if there was none. The
+            // topology is `None` until this node has one.
             let n = match &*topology {
                 Some(topology) => topology.n_with_all_writes(topology.replication(name, first)),
                 None => first.n(),
@@ -74,7 +79,7 @@ impl Buckets {
             factors.insert(name.into(), n.get());
         }
 
-        // The topology may also have resized buckets that are not in `unusual`. Its N holds for them too.
+        // A resize in the topology counts even if this node's catalogue does not list the bucket as unusual.
         if let Some(topology) = &*topology {
             for (name, replication) in topology.resized_buckets() {
                 factors.insert(name.into(), topology.n_with_all_writes(replication).get());
@@ -106,7 +111,7 @@ impl Buckets {
         self.factors_hash.store(hasher.digest(), Ordering::Release);
     }
 
-    /// The values of N that linearizable buckets have.
+    /// The values of N that linearizable buckets have. Each of them began with an N of its own, and so is in `unusual`.
     pub(crate) fn register_factors(&self) -> BTreeSet<ReplicationFactor> {
         self.unusual.load().values().filter(|bucket| bucket.is_linearizable()).map(|bucket| bucket.n).collect()
     }
@@ -126,7 +131,7 @@ impl Buckets {
         factors
     }
 
-    /// Every N of the buckets that were never resized.
+    /// Every N of the buckets that were never resized, neither by themselves nor with the default that they follow.
     pub(crate) fn never_resized(&self) -> BTreeSet<ReplicationFactor> {
         let unusual = self.unusual.load();
         let topology = self.topology.load();
@@ -153,23 +158,24 @@ impl Buckets {
 
     /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed.
     ///
-    /// In the example at the top, this adds `before: 3, after: 5`: the bucket's first N and its requested N. It does so
-    /// even after the resize is done. The topology knows how far it has come, and works out what is left to do.
+    /// In the example at the top, this adds `before: 3, after: 5`: the bucket's first N and its requested N. The entry
+    /// is added even after the resize is done. The topology has the progress, from which it works out what is left to
+    /// do.
     pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut TopologyFacts) {
         let by_name = self.by_name.load();
         let unusual = self.unusual.load();
         let was_default_resized = self.current_defaults().was_resized();
 
-        // These are the buckets that the catalogue marks for a resize (`resized_from`), and those that the topology has
-        // resized before. A bucket of which this node has not heard is left as it is.
+        // `resized_from` is set once a bucket's `n` has changed while it had data. A bucket that the topology has
+        // resized before is added too, but only if this node's catalogue has it, and so knows its requested N.
         let marked = unusual.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| &**name);
         let resized = topology.resized_buckets().map(|(name, _)| name).filter(|name| by_name.contains_key(*name));
 
         for name in marked.chain(resized) {
             let bucket = self.get(name);
             facts.factors.insert(name.into(), Replication { before: bucket.first_n().n(), after: bucket.n });
-            // `first_default` is set if the bucket began with the default N. The resizes of the default may then have
-            // moved it, so the topology must know that it may no longer have its first N.
+            // Rare: the bucket began with the default N (`first_default`), and the default has changed. Say the default
+            // went from 3 to 5, and the bucket now asks for 4. Its data may be on 5 replicas, although `before` says 3.
             if was_default_resized && bucket.state.first_default.is_some() {
                 facts.began_with_default.insert(name.into());
             }

@@ -17,9 +17,9 @@
 //! Only tallies that all replicas hold in their final state are folded. A replica knows that from its *stable* context:
 //! the writes that it knows every replica to have seen.
 //!
-//! Two replicas may fold at the same time, say n1 folds B and n2 folds B and C. Adding both carries would count B
-//! twice. But of two stable contexts one always includes the other, so the carry with the most runs includes everything
-//! that the other has. Only that one counts.
+//! Two replicas may fold at the same time. Say n1 folds B, and n2 folds B and C, so that A has two carries after their
+//! merge. Adding both would count B twice. But a partition's stable context only grows, and a replica can only lag
+//! behind. So the carry with the most runs, here that of n2, includes all of the other. Only that one counts.
 //!
 //! A `Counter` is the decoded entries of one counter, and a `Draft` is the document while a write changes it. A *dot
 //! counter* is something else: the number in a write's dot, which tells when the write was made.
@@ -59,17 +59,18 @@ impl<'a> Carry<'a> {
 }
 
 impl<'a> Counter<'a> {
-    /// The carry that counts for a run: the one with the most folded runs. `rank` breaks a tie.
+    /// The carry that counts for a run. Concurrent folds can leave several, and the one with the most folded runs
+    /// includes the others. `rank` only breaks a tie.
     pub(super) fn carry_of(&self, run: RunId) -> Option<&Carry<'a>> {
         self.carries.iter().filter(|carry| carry.run == run).max_by_key(|carry| (carry.runs, carry.entry.rank()))
     }
 
-    /// Whether the increment with this dot counter may be part of a carry that still counts, because its oldest tally
-    /// is still there (`has_run`).
+    /// Whether the increment with this dot counter may have been folded into a carry that still counts. A carry counts
+    /// as long as the tally to which it adds is still there (`has_run`).
     ///
     /// The caller has not found the increment in any tally, and needs to know whether a reset has removed it or it was
-    /// only folded. A carry records only a range of dot counters, so the result can be true for an increment that was
-    /// never folded.
+    /// only folded. A carry records only a range of dot counters, say 10 to 50. So the result is true for 30, even if
+    /// that increment was never folded.
     pub(super) fn may_carry(&self, counter: u64) -> bool {
         self.carries.iter().any(|carry| (carry.run.origin..=carry.upto).contains(&counter) && self.has_run(carry.run))
     }
@@ -112,14 +113,15 @@ impl<'a> Draft<'a> {
         let Some((oldest, others)) = ended.split_first() else { return };
 
         // A tally does not always count in full. If a client resets the counter when it has seen 3 of a tally's 5, an
-        // entry in `taken` records the 3, and the tally contributes 2 (`contribution_of`, which also subtracts
-        // duplicate increments). The carry sums these contributions. So all replicas must have seen the `taken`
-        // entries, or they would compute different carries.
+        // entry in `taken` records the 3, and the tally contributes 2. The carry sums such contributions. So all
+        // replicas must have seen the `taken` entries, or they would compute different carries.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
         if !is_agreed {
             return;
         }
 
+        // The new carry is the oldest tally's carry so far, plus what the others contribute. `contribution_of` includes
+        // any carry that such a tally has from an earlier fold, and leaves out resets and duplicate increments.
         let already_carried = counter.carry_of(oldest.run).map_or(0, |carry| i128::from(carry.total));
         let left_of_others: i128 = others.iter().map(|tally| counter.contribution_of(tally)).sum();
         // A sum that does not fit into one entry stays unfolded.
