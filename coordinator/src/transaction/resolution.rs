@@ -22,9 +22,7 @@
 //! 3. [`Resolution`] makes the calls that resolve the intent under that policy.
 //! 4. The driver repeats the request, after a pause if the intent is still there.
 //!
-//! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
-//! - [`IntentWaiter`] decides how long to leave the intent to its coordinator.
-//! - [`Resolution`] makes the calls that resolve it.
+//! A *call* is a request on a single key, such as the read of a primary. The driver makes it, and returns its `Reply`.
 
 use std::time::Duration;
 
@@ -70,6 +68,8 @@ enum ReadRule {
 
 impl Obstacles {
     /// The blocking intent in the next reply, if there is one. `now_us` returns the time in µs since 1970.
+    ///
+    /// A write that meets an intent fails as `Locked`. A read succeeds, and returns the intent beside the old value.
     #[inline]
     pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<BlockingIntent> {
         let read = match reply {
@@ -78,7 +78,7 @@ impl Obstacles {
             _ => return None,
         };
 
-        // A commit gives the primary's key its new value, so the reply is up to date.
+        // A committed primary is no obstacle: the commit has already given its key the new value.
         let intent = read.object.intent()?;
         if intent.is_committed() {
             return None;
@@ -121,8 +121,8 @@ impl Obstacles {
             return ReadRule::Ignore;
         }
 
-        // `blocks_reads` is set if the transaction also checks conditions on keys that it does not lock. It takes
-        // effect at the moment when it reads those keys to validate them, which is before its commit (N12). If reads
+        // Rare: `blocks_reads` is set if the transaction also checks conditions on keys that it does not lock. It
+        // counts as happening when it reads those keys to validate them, which is before its commit (N12). If reads
         // ignored such an intent:
         //
         // 1. The transaction validates key A, and has an undecided intent on key B.
@@ -155,8 +155,8 @@ pub enum AbortPolicy {
     AbortingBelow {
         /// A primary that was laid before this time is overdue. In µs since 1970.
         laid_us: u64,
-        /// The rank of the request's own transaction. A primary with a lower one is aborted whatever its age. 0 if the
-        /// request has no precedence.
+        /// Despite its name, the rank of the request's own transaction. A primary with a lower one is aborted whatever
+        /// its age. 0 if the request has no precedence, so that no rank is lower.
         attempt: u64,
     },
     /// Abort it.
@@ -209,7 +209,7 @@ enum ResolutionPhase {
     AbortingIntent,
     /// The intent is a committed primary, whose secondaries are applied.
     ApplyingSecondaries,
-    /// The intent is applied or removed.
+    /// The last call is under way, which applies or removes the intent.
     Finishing,
 }
 
@@ -268,8 +268,8 @@ impl Resolution {
     }
 
     fn read_primary(&mut self, primary: IntentId) -> Progress {
-        // The serial has the bucket's generation. If that has changed since, the bucket was converted to another mode,
-        // and the reply is `Gone`.
+        // The serial says in which generation of the bucket the primary was laid. Rarely, the bucket has changed its
+        // mode since. It then has no intents left, and the reply is `Gone`.
         let call = RegisterCall {
             generation: Some(primary.serial.generation),
             ..RegisterCall::new(&primary.key, Operation::Read)
@@ -392,7 +392,7 @@ pub struct IntentWaiter {
 impl IntentWaiter {
     const PAUSE_STEP: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
-    /// The resolution of a random pause: it lasts 1 to 1,024 parts in 1,024 of the longest pause.
+    /// A random pause lasts 1 to 1,024 parts in 1,024 of the longest pause.
     const PAUSE_PARTS: u32 = 1_024;
 
     const PATIENCE_MIN: Duration = Duration::from_secs(1);

@@ -9,12 +9,11 @@
 //! 4. When the batch is written or has failed, the writer's thread calls [`StoreCore::finish`]. That updates the Merkle
 //!    tree and the cache, informs the watches, and acknowledges the write.
 //!
-//! A write holds a `KeyAccess` from step 1 to step 3, with the key's lock and what was read under it. That includes the
-//! engine's *generation*, which is unrelated to a bucket's. It rises whenever a write fails, and the engine then
-//! refuses batches that were built under an earlier one, because they may build on the failed write.
+//! A write is *in flight* from step 1 to step 4. Other work, such as a change of the topology, can wait for such
+//! writes.
 //!
-//! A row is *published* once reads can see it. A write is *in flight* until step 4, and other work can wait for the
-//! writes that are in flight. Keys that share a lock form a *stripe*, which also lists their queued writes.
+//! `generation` here is the engine's count of failed writes, unless it is a bucket's (`gate.generation()`). The engine
+//! refuses a batch that was built under an earlier count, because it may build on the failed write.
 
 mod access;
 
@@ -89,7 +88,7 @@ impl Cause {
 
 /// What [`StoreCore::finish`] needs to know of a queued row.
 struct WriteInFlight {
-    /// The write's id in its stripe.
+    /// The write's id in its *stripe*: the keys that share one lock, and one list of queued writes.
     id: u64,
     token: Token,
     row_key: Bytes,
@@ -98,7 +97,7 @@ struct WriteInFlight {
     digest: Option<u64>,
     /// The highest dot counter of each storage instance in the new object, which is recorded with the Merkle tree.
     counters: Counters,
-    /// The ticket with which the write leaves the count of writes in flight.
+    /// Names the counter that counts this write as in flight. It is not a duration.
     period: WritePeriod,
     /// Set for a write with an fsync: the earlier writes that this fsync also makes durable.
     sync_point: Option<SyncPoint>,
@@ -149,7 +148,7 @@ impl Store {
         core.check_space(room)?;
 
         // `admit` locks the key and reads its stored state. It refuses the write if the partition has moved, or if the
-        // bucket is not eventual. `access.gate` has the bucket's settings.
+        // bucket (`access.gate`) is not eventual. `None` says that no object comes from another node.
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
 
@@ -267,8 +266,8 @@ impl StoreCore {
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         // `stripe` is the key's lock, and lists the queued writes of the keys that share it. `session` has the engine's
-        // generation, `entered` counts the write as in flight, `gate` has the bucket's settings, and `room` says
-        // whether the write may use the disk's reserve.
+        // generation, `entered` counts the write as in flight, `gate` has the bucket's settings, and `indexing` its
+        // secondary indexes. `stored_bytes` is the old row's size, and `room` says if the disk's reserve may be used.
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
 
@@ -284,12 +283,12 @@ impl StoreCore {
         let row_key = Bytes::copy_from_slice(key.row());
         let id = stripe.push(row_key.clone(), session.generation, durability, object.clone());
         let digest = Object::digest(&object);
-        // From here on, dropping `entered` no longer ends the time in flight. That takes `in_flight.leave(period)`.
+        // The write must stay in flight after this function returns, until `in_flight.leave(period)` is called.
         let period = entered.into_period();
 
-        // `sync_progress` tracks which queued writes are on disk. Each write is announced to it here, and its `end` or
-        // `end_copy` follows once the write is submitted. A *bulk copy*, a row from a partition transfer, needs no
-        // fsync (`Interval`) and may bypass the commit log, so it is counted apart.
+        // `sync_progress` tracks which queued writes are on disk. Its `begin` here and its `end` below enclose the
+        // submission. A *bulk copy* is a row from a partition transfer. It needs no fsync (`Interval`) and may bypass
+        // the commit log, so it uses `begin_copy` and `end_copy` instead.
         let is_bulk_copy = durability == Durability::Interval && matches!(cause, Cause::Copy(_));
         let sync_point = if is_bulk_copy {
             self.writes.sync_progress.begin_copy();
@@ -336,7 +335,7 @@ impl StoreCore {
             self.writes.sync_progress.end(durability);
         }
 
-        // The engine does not call `finish` for a batch that it refuses, so the bookkeeping above is undone here.
+        // Rare: the engine has refused the batch, and will not call `finish`. Undo the bookkeeping above.
         if let Err(error) = submitted {
             stripe.withdraw(id);
             self.indexes.departures.finish(departures, &self.clock);
@@ -383,7 +382,7 @@ impl StoreCore {
         FieldIndexChanges { entries: Some(entries), departures: self.indexes.departures.queue(departures) }
     }
 
-    /// Completes a write that has succeeded or failed. Runs on the writer's thread, in the order of publication.
+    /// Completes a write that has failed, or is *published* (visible to reads). Runs on the writer's thread, in order.
     fn finish(&self, write: WriteInFlight, result: &Result<(), EngineError>, done: WriteCallback) {
         match (result, self.serving.get()) {
             (Ok(()), Some(serving)) => self.note_published(serving, &write),
@@ -396,8 +395,8 @@ impl StoreCore {
         }
 
         let mut notification = None;
-        // Take the write off the queue of its stripe, the keys that share its lock. `is_last` says that no later write
-        // of the key is queued. `waiters` are the callers that have waited for this write.
+        // Take the write off its stripe's queue. `is_last` says that no later write of the key is queued. `waiters` are
+        // the callers that have waited for this write. The `observer` is what informs the watches.
         let waiters = self.writes.stripes.finish(write.token, write.id, |row_key, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
             if is_stored

@@ -1,14 +1,20 @@
 //! The catalogue's housekeeping: the requests and proposals that no client asks for. It runs on every tick.
 //!
-//! The catalogue is a chain of *editions*, and `known()` is the latest that this node has. There are two sets of
-//! voters, which are usually equal. The *catalogue's voters* are named in the known edition, and decide the next one by
-//! Paxos. The *topology's voters* change with the membership, and every new edition copies them.
+//! The catalogue is a chain of *editions*, and `known()` is the latest that this node has. An edition's *epoch* is its
+//! number. Its *position* is that epoch together with the last recovery (see below) that has led to it.
+//!
+//! There are two sets of voters, which are usually equal:
+//!
+//! - The *catalogue's voters* are named in the known edition, and decide the next one by Paxos.
+//! - The *topology's voters* change with the membership. Every new edition copies them, so the first set follows this
+//!   one.
 //!
 //! Most ticks do nothing. A node proposes an edition without any client's edit in four cases:
 //!
 //! - It is the *driver*, the topology's live voter with the smallest id, and the two sets of voters differ (G23).
-//! - It is *stalled*: it has been waiting for a decision for too long.
-//! - The chain has *forked*: a member knows another edition at the same place in the chain (G25).
+//! - It is *stalled*: it has voted for an edition, or may not vote until the next one, and no decision has come for 3
+//!   s.
+//! - The chain has *forked*: a member knows another edition at the same position (G25).
 //! - Once, after the upgrade to a release with a catalogue: it is the driver, and has downloaded the members'
 //!   *registries*, which hold the earlier bucket properties. The edition imports them (G24).
 //!
@@ -50,16 +56,17 @@ pub(super) struct Upkeep {
     lost_votes: Option<LostVotes>,
     /// The catalogue's voters that are no longer members.
     gone: BTreeSet<NodeId>,
-    /// A position (a place in the chain) at which a member knows another edition than this node. Both sides agree again
-    /// once a further edition is decided.
+    /// A position at which a member knows another edition than this node. Both sides agree again once a further edition
+    /// is decided.
     pub(super) forked_at: Option<Position>,
 }
 
-/// A decision that this node waits for, because it has accepted an edition or because it abstains.
+/// A decision that this node waits for: it has voted for an edition, or it abstains, which means that it may not vote.
 #[derive(Clone, Copy)]
 struct AwaitedDecision {
-    /// The edition whose successor is to be decided.
+    /// The epoch of the edition whose successor is to be decided.
     after: Epoch,
+    /// When the wait began.
     since: Duration,
 }
 
@@ -112,7 +119,8 @@ impl Catalogue {
             return;
         }
 
-        // `lags_behind` is true if the topology is newer than the known edition's, and has other voters.
+        // The four cases from the top of the file. `needs_decision` covers a stall and a fork. `lags_behind` is true if
+        // the topology is newer than the one from which the known edition took its voters, and has other voters.
         let is_due = has_all_registries
             || self.needs_decision(now)
             || (is_driver && self.known().lags_behind(situation.topology));
@@ -137,7 +145,8 @@ impl Catalogue {
     /// Starts or stops the timer that measures how long this node has been waiting for a decision.
     fn update_awaited_decision(&mut self, situation: &ClusterSituation<'_>, now: Duration) {
         // `accepted` is an edition for which this node has voted, and which is not known to be decided. `votes()` is
-        // false while this node abstains: until its disk is confirmed after a start, and while it lacks votes.
+        // false while this node abstains: after a start until it is confirmed that its disk is not an old copy, and
+        // while it may have forgotten votes.
         let is_waiting = self.state().accepted.is_some() || !self.decisions.votes();
         if !situation.is_serving || !is_waiting {
             self.upkeep.awaited = None;
@@ -167,8 +176,11 @@ impl Catalogue {
         self.are_voters_given_up(situation) || self.has_lost_most_votes()
     }
 
-    /// Whether an operator has given up the catalogue's voters since the known edition, by a recovery of the topology,
-    /// or by removing so many that the remaining ones are no majority.
+    /// Whether an operator has given up the catalogue's voters since the known edition, in one of two ways:
+    ///
+    /// - By a recovery of the *topology*, which has its own chain of decisions. The catalogue then needs a recovery
+    ///   too.
+    /// - By removing so many of these voters that the remaining ones are no majority.
     fn are_voters_given_up(&self, situation: &ClusterSituation<'_>) -> bool {
         // Both of these are epochs of the topology, not of an edition. `followed` is the one from which the known
         // edition took its voters. `recovery()` is the number of the topology's recoveries up to an epoch.
@@ -184,8 +196,8 @@ impl Catalogue {
 
     /// Whether so many voters lack votes, or are gone, that the rest are not a majority.
     ///
-    /// Voters that lack votes vote again only after a decision, which the rest cannot make. So no ordinary proposal can
-    /// compete with a recovery.
+    /// A voter that may have forgotten its votes abstains until the next decision, which the rest cannot make. So no
+    /// ordinary proposal can compete with a recovery. Only the node that receives their reports has `lost_votes`.
     fn has_lost_most_votes(&self) -> bool {
         let Some(lost) = &self.upkeep.lost_votes else { return false };
         if lost.after != self.known().position() {
@@ -255,8 +267,9 @@ impl Catalogue {
         let id = self.random.bits();
         let mut edition = DraftEdition::new(self.table(), situation.topology, id).edition;
 
-        // The edition's own epoch consists of a count of the catalogue's recoveries, and a version. The count is one
-        // higher than in the last recovery that this node has agreed to, so the edition ranks above the old chain.
+        // An edition's epoch is a pair: the number of the catalogue's recoveries, and a version. Count one more
+        // recovery than the last that this node has agreed to. (0, 8) thus becomes (1, 8), which ranks above all
+        // editions of the old chain.
         let Ok(count) = u16::try_from(self.state().recovery.count.saturating_add(1)) else { return };
         let Some(epoch) = Epoch::new(count, edition.epoch.version()) else { return };
         edition.epoch = epoch;

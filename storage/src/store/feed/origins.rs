@@ -1,8 +1,9 @@
 //! Keeps the change feed's stamps when a partition moves to a new replica.
 //!
-//! The feed lists each change under a *stamp*, the time at which a disk stored it. If copied rows got new stamps, every
-//! move would replay the whole partition to the readers. So the receiver of a copy asks the source for each key's
-//! [`Origin`], which has the stamp of its last change, and adds its own entry under that stamp.
+//! The feed has an *entry* for each change, under a *stamp*: the time at which a disk stored the change, in µs since
+//! 1970. If copied rows got new stamps, every move would replay the whole partition to the readers. So the receiver of
+//! a copy asks the source for each key's [`Origin`], which has the stamp of its last change, and adds its own entry
+//! under that stamp.
 //!
 //! For example, key `a` last changed at stamp 100, and moves to a new replica at 900. Its entry there gets stamp 100,
 //! so a reader that resumes after 500 does not get it again. A stamp that is too late only repeats a change, but one
@@ -11,9 +12,13 @@
 //! [`ChangeFeed::origins`] runs on the source. The receiver calls `Origin::inherited_stamp` and then
 //! [`BucketState::moved_change`].
 //!
-//! Entries are sorted by stamp, not by key, so the source looks in two places. A background job, `upkeep`, *tidies* the
-//! entries in order, and stores each key's latest stamp in a row that can be looked up. The entries that it has not
-//! reached yet have to be scanned.
+//! Entries are sorted by stamp, not by key. A background job, `upkeep`, goes through them in order and *tidies* them:
+//! it stores each key's latest stamp in a row that can be looked up by key. So the source takes the highest of three
+//! stamps (`last_entries`):
+//!
+//! - the one in that row
+//! - the highest among the entries that are not tidied yet, which it has to scan
+//! - the one with which the key once moved to the source, which is in the key's *arrival row*
 //!
 //! In rare cases a key has changed without an entry: entries were lost, or its row was copied here without an origin.
 //! If that last happened at stamp 300, the source reports at least 300 for the key, even if its last entry says 100.
@@ -113,7 +118,7 @@ impl ChangeFeed<'_> {
         let entries = BucketEntries::of(bucket);
         let rule = self.core.buckets.gate(bucket).rule;
         // `rule` is the bucket's properties, and `keep` is how long its feed retains changes. Without a feed there are
-        // no origins. The caller ignores which error that gives.
+        // no origins. The caller turns any error into `None`, so the variant means nothing here.
         let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
         // The bucket's *record* says from which stamp on this disk's entries are complete (`since`), and how far they
         // are tidied. `began_us`, when the feed was turned on, selects the record of the present feed.
@@ -124,12 +129,12 @@ impl ChangeFeed<'_> {
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 
-        // The remaining step raises the stamps of keys that may have changed without an entry.
+        // The rest is for three rare cases in which a key may have changed without an entry. Its stamp is then raised.
         //
-        // First, this disk has no entries from before `record.since`, when it learnt that the feed was on. Say the feed
-        // offers the changes after 100 (`after_us`), and a write takes up to 10 to reach its replicas
-        // (`write_span_us`). A `since` of 103 is normal, and harmless because no client gets a position before enough
-        // disks have begun. With a `since` of 500, this disk has missed changes that readers expect.
+        // First, this disk may have begun its feed late, at `record.since`. Say the feed offers the changes after 100
+        // (`after_us`), and a write takes up to 10 to reach its replicas (`write_span_us`). A `since` up to 110 is
+        // normal, and harmless because no reader can begin before enough disks have. With 500, this disk lacks entries
+        // that readers expect.
         let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let missed_upto = if began_late { record.since } else { 0 };
         // Second, damage to the disk may have destroyed entries up to `damaged_upto`.
@@ -184,9 +189,7 @@ fn last_entries<'a>(
 ) -> Result<StampsByKey<'a>, StoreError> {
     let mut stamps = StampsByKey::from_iter(keys.iter().map(|key| (key.key().as_bytes(), 0)));
 
-    // The scan comes first. If an entry is tidied meanwhile, the look-ups below find it. They read the rows in which
-    // `upkeep` stores the key's latest write and expiry, and the row with the stamp that the key inherited when it
-    // moved here.
+    // The scan comes before the look-ups. An entry that is tidied during the scan is then found by them.
     for kind in [EntryKind::Write, EntryKind::Expiry] {
         search_untidied(engine, entries, kind, record.tidied_upto(kind), &mut stamps)?;
     }
@@ -214,6 +217,7 @@ fn search_untidied(
     tidied_upto: u64,
     stamps: &mut StampsByKey<'_>,
 ) -> Result<(), StoreError> {
+    // `entries` builds the row keys of the bucket's feed, which is stored in `Keyspace::Names`.
     let [mut from, to] = entries.between(kind, tidied_upto, u64::MAX);
 
     for _ in 0..UNTIDIED_MAX / SCAN_ROWS {

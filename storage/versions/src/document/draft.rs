@@ -60,7 +60,8 @@ pub(super) struct Draft<'a> {
     /// The storage instance that writes. `author.dot` is the dot of the new entries, and `author.seen` is the client's
     /// context. A client without a context counts as having seen everything that is stored here.
     pub(super) author: &'a Author<'a>,
-    /// What the write can rely on in the other replicas. `is_exact` is true from cluster version 8 on.
+    /// What the write can rely on in the other replicas. `is_exact` is true from cluster version 8 on: the write then
+    /// keeps marks, and is refused rather than merged by a guess.
     pub(super) footing: ReplicaAssumptions,
     edit: &'a Edit,
     /// Hashes of the values that the client has read, and the totals of its counters. They come with its context.
@@ -89,7 +90,7 @@ pub(super) struct Draft<'a> {
     /// For each of `held`, whether it stays.
     kept: Vec<bool>,
     added: Entries,
-    /// How much the write has written, such as the number of values. It goes into the receipt.
+    /// Statistics for the write's receipt, unrelated to tracing. `trace.extent` is the number of values written.
     pub(super) trace: AttemptExtent,
     /// Set by an increment, for its receipt.
     pub(super) addition: Option<Addition>,
@@ -155,18 +156,20 @@ impl<'a> Draft<'a> {
 
     /// Applies the edit, and returns the entries after the write. `context` is the object's context before the write.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
-        // Clean up first: drop the heads that this write replaces, the lives that have certainly ended, and the
-        // bookkeeping that counters no longer need. Also find the objects in expired lives of which the edit would
-        // remove only some members, so that it leaves them whole.
+        // Clean up first. Drop the heads that this write replaces, and the expired entries that no renewal can bring
+        // back.
         self.remove_obsolete_entries();
+        // Rare: the other expired entries may become current again, so their objects must stay whole. Find those of
+        // which the edit would remove only some members.
         self.spared_expired = self.torn_in_expired_lives();
+        // Drop the bookkeeping that counters no longer need.
         self.tidy_counters();
 
         // The edit itself.
         self.apply_action()?;
 
-        // Add a mark for each object that the write has removed. `forget_overruled` drops marks that have become
-        // useless: those that keep a value from being reported as a conflict, once that value is gone.
+        // Mark each object that the write has removed. `forget_overruled` drops the marks that hide a conflicting
+        // value, if that value is gone.
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
@@ -183,8 +186,8 @@ impl<'a> Draft<'a> {
         all.dedup();
 
         if self.footing.is_exact {
-            // Add a mark if the write has removed a field. Then drop more useless marks: a PUT that wrote only the
-            // changed values has a mark, which is *spent* once none of those values is left.
+            // These two steps need the final entries. The first adds a mark if the write has removed a field. The
+            // second drops the mark of each PUT that wrote only its changed values, if none of those is left.
             self.mark_removed_field(&mut all);
             marks::drop_spent_partial_put_marks(&mut all);
         }
@@ -254,8 +257,8 @@ impl<'a> Draft<'a> {
 
     /// Adds `amount` to the number at a path.
     fn add_to(&mut self, path: &Path, amount: i64) -> Result<(), DocumentError> {
-        // Before cluster version 8, the receipt of an increment is one of the entries. If a request with an
-        // `Idempotency-Key` finds its own, it is a retry, and must not add again.
+        // Compatibility: before cluster version 8, the receipt of an increment is one of the entries. If a request with
+        // an `Idempotency-Key` (`is_chosen_by_client`) finds its own, it is a retry, and must not add again.
         let request_id = Some(self.author.metadata.write_id).filter(|id| Metadata::is_chosen_by_client(*id));
         if let Some(id) = request_id
             && self.has_receipt(id)?
@@ -268,6 +271,7 @@ impl<'a> Draft<'a> {
         let sum = i64::try_from(sum).map_err(|_| DocumentError::NotANumber)?;
         self.addition = Some(Addition { amount, sum });
 
+        // Create the objects around the counter if necessary. `increment` then adds to this storage instance's tally.
         for object in path::ancestors(&path.0) {
             self.ensure_object(object);
         }
@@ -363,14 +367,16 @@ impl<'a> Draft<'a> {
         // then Bob's 1, and Ann has seen only n2's attempt of Bob's increment. She has not seen the 10, so she must not
         // remove n1's tally of 11.
         //
-        // So the client must also have seen all earlier requests of that instance, which the instance's head lists. It
-        // lists them by the dots of their heads, and `fields_dot` gives the dot of the same write's fields.
+        // So the client must also have seen all earlier requests of that instance. The head of the instance's last
+        // write leads to them. A write has two dots, say n1:7 for its fields and n1:8 for its head. `is_seen` gets the
+        // second, and `fields_dot` converts it to the first.
         let is_seen = |head_dot| self.author.has_seen(fields_dot(head_dot));
         let mut heads_of_instance = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
         heads_of_instance.any(|head| head.are_earlier_requests_known(&self.receipts, is_seen))
     }
 
-    /// Removes the entries at and below the paths that a patch or a delete writes, if the client has seen them.
+    /// Removes the entries that the client has seen and that the edit replaces: for a patch, those at and below the
+    /// paths that it sets or removes, and for a delete, all.
     fn replace_targets(&mut self) -> Result<(), DocumentError> {
         for index in self.edit.action.targets(self.held).into_iter().flatten() {
             self.replace_if_seen(index)?;

@@ -28,7 +28,7 @@
 //! of one storage instance's increments to a counter. Other entries are *marks*, which tell concurrent writes what a
 //! write has done. A member's path begins with its object's path, and the whole document has the empty path.
 //!
-//! These are methods of `Draft`, a document while a write changes it:
+//! `self` is a `Draft`, a document while a write changes it:
 //!
 //! - `held` has the entries from before the write. They can include those of expired *lives*: earlier documents under
 //!   the same key, which a replica that is out of reach may have renewed.
@@ -36,18 +36,6 @@
 //! - `current_at` gives the unexpired entries at a path that this write has not removed so far.
 //! - `author.has_seen` says whether the client's context covers a dot. `self.has_seen` also counts an entry as seen if
 //!   the client has seen another attempt of the same request.
-//! - `is_behind` says that the client has seen writes that have not arrived at this node. A field that is missing here
-//!   may then be either removed or still on its way.
-//!
-//! These similar tests ask about one path, and what is stored there before the write:
-//!
-//! | method | asks |
-//! |---|---|
-//! | `exists` | Is there an unexpired field at or below it? |
-//! | `has_seen_any` | Is there such a field that the client has seen? |
-//! | `has_lost_object` | Is a `Kind::Object` entry gone that the client has seen at exactly this path? |
-//! | `has_unseen_removal_mark` | Does a mark say that the object was removed after the client's read? |
-//! | `was_removed_since_read` | Do the last three, taken together, suggest that the object was removed? |
 
 use rondo_simulation::{mutant, reached};
 
@@ -86,15 +74,15 @@ impl<'a> Draft<'a> {
             self.divide_leaves(&Vec::from_iter(shown::leaves(&nodes)))?;
 
         let changed = Vec::from_iter(written.iter().map(|(leaf, _)| leaf.path));
+        // Rare: this node lacks writes that the client has seen, and would store half of an object.
         if self.would_tear(&changed, &unchanged) {
             self.refuse_if_exact()?;
         }
 
         // Rare: write the unchanged values of removed objects again, like `jam` after Bob's delete.
         //
-        // A document that has expired here may have been renewed and patched at another replica. A value that the
-        // client only sends back must not undo that patch. So it is then `Doubtful`, which loses against any concurrent
-        // `Value`.
+        // If the document has expired here, another replica may have renewed and patched it. A restored value must not
+        // undo that patch. So it is then written as `Doubtful`, which loses against any concurrent `Value`.
         let restored_kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         let removed = self.objects_to_restore(&changed, &unchanged)?;
         for leaf in unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)) {
@@ -143,9 +131,12 @@ impl<'a> Draft<'a> {
 
     /// Decides for each leaf of the body whether the client has changed it.
     fn divide_leaves<'n>(&self, sent: &[&'n ShownNode<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
-        // `compare` checks each leaf against its hash in the seen fields. But in a large document, several values share
-        // one hash. It then compares a leaf with the stored value instead, if that is *intact*: still what the client
-        // has read. If neither tells, the result is `Unknown`.
+        // `compare` finds out for each leaf whether it differs from what the client has read:
+        //
+        // 1. Usually the client's context has a hash of the value that it has read (`seen_fields`).
+        // 2. In a large document, several values share one hash. The leaf is then compared with the stored value, if
+        //    that is *intact*: still what the client has read.
+        // 3. If neither tells, the result is `Unknown`.
         let intact = shown::nodes_where(self.held, |entry| self.is_intact(entry));
         let changes = self.seen_fields.compare(sent, &intact);
         assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
@@ -165,7 +156,7 @@ impl<'a> Draft<'a> {
                 ValueChange::Changed => Some(Kind::Value),
                 ValueChange::Unchanged if writes_unchanged => Some(Kind::Value),
                 ValueChange::Unchanged => None,
-                // The seen fields have limited space, so they may not tell what the client has read at this path.
+                // Rare: it is not known what the client has read at this path.
                 ValueChange::Unknown if starts_anew => Some(Kind::Value),
                 ValueChange::Unknown => self.decide_without_hash(leaf, has_unseen_removal)?,
             };
@@ -243,12 +234,11 @@ impl<'a> Draft<'a> {
             return Ok(objects);
         }
 
-        // If this node is behind, an object that looks removed may only have yet to arrive:
+        // If this node lacks writes that the client has seen (`is_behind`), the object may only have yet to arrive:
         // 1. Ann reads the object from a replica that is then cut off.
         // 2. Bob changes one of its members there.
         // 3. Restoring Ann's unchanged members here would undo his change.
-        // That does not apply to a document that has expired here (it is in `life.ended`), because it must have
-        // arrived.
+        // A document that has expired here has evidently arrived. `life.ended` has the expired lives.
         let has_expired = !self.is_alive && !self.life.ended.is_empty();
         if self.is_behind && !has_expired {
             self.refuse_if_exact()?;
@@ -271,12 +261,12 @@ impl<'a> Draft<'a> {
 
     /// Whether a write that the client has not seen has removed the object, as far as this node can tell.
     ///
-    /// Any of three signs is enough. They are tested in this order:
+    /// Any of three signs is enough:
     ///
-    /// - A mark says so.
-    /// - The object's own entry, which the client has seen, is gone. That proves a removal too.
-    /// - Nothing is left that the client has seen in it. That proves nothing, because others may have overwritten all
-    ///   its members. `is_restored` takes care to keep their values.
+    /// - `has_unseen_removal_mark`: a mark says so.
+    /// - `has_lost_object`: the object's own entry, which the client has seen, is gone. That proves a removal too.
+    /// - `!has_seen_any`: nothing is left that the client has seen in the object. That proves nothing, because others
+    ///   may have overwritten all its members. `is_restored` takes care to keep their values.
     fn was_removed_since_read(&self, object: &[u8]) -> bool {
         self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
     }
@@ -284,7 +274,7 @@ impl<'a> Draft<'a> {
     /// Whether a mark shows that the object, or one around it, was removed after the client's read.
     fn has_unseen_removal_mark(&self, object: &[u8]) -> bool {
         let is_after_read = |dot: Dot| {
-            // The client has seen the removal, or another attempt of the same request.
+            // The client has seen the removal, or another attempt of the same request (`duplicates`).
             if self.author.has_seen(dot) || self.duplicates.contains(dot) {
                 return false;
             }
@@ -311,8 +301,8 @@ impl<'a> Draft<'a> {
         unchanged.len() < self.seen_fields.values()
     }
 
-    /// Whether this node is so far behind that the save could leave half of an object. Such a save is refused, because
-    /// restoring the other half could undo writes that have not arrived either.
+    /// Whether the save could leave half of an object, because this node lacks writes that the client has seen
+    /// (`is_behind`). It is then refused: restoring the other half could undo writes that have not arrived either.
     ///
     /// 1. Ann reads `{"count":1,"price":3}` from a replica that is then cut off, and changes `count`.
     /// 2. Her save reaches this node, which has an older version of the document, with neither member.
@@ -340,7 +330,7 @@ impl<'a> Draft<'a> {
     /// Whether one of the object's own entries ([`Kind::Object`]) that the client has seen is gone. An object has one
     /// such entry for each write that has concurrently created it.
     fn has_lost_object(&self, path: &[u8]) -> bool {
-        // If this node is behind, the entry may only have yet to arrive.
+        // If this node lacks writes that the client has seen (`is_behind`), the entry may only have yet to arrive.
         let can_tell = self.footing.is_exact && !self.is_behind;
         if !can_tell {
             return false;
@@ -414,15 +404,15 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Decides what the save does to one stored entry. `sent` is the body. Heads and marks pass through here too, but
-    /// `replace_if_seen` never removes them.
+    /// Decides what the save does to one stored entry. `sent` is the body. Bookkeeping entries, such as marks, can come
+    /// out as `Replaced` too, but `replace_if_seen` never removes them.
     fn fate_of(&self, entry: &Entry<'_>, sent: &[Entry<'_>], unchanged: &[&ShownNode<'_>]) -> EntryFate {
         let Some(field) = entries::at(sent, entry.path).first() else {
             // The client has taken the field out.
             return EntryFate::Replaced;
         };
 
-        // Each PUT has all of the metadata.
+        // `Meta` is the user's metadata, which each PUT replaces as a whole.
         if entry.kind == Kind::Meta {
             return EntryFate::Replaced;
         }

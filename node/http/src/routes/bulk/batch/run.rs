@@ -13,10 +13,13 @@
 //! put, so it starts when the result of that put has been sent.
 //!
 //! # Extra lines
-//! Concurrent writes share their disk syncs, so a bulk load gains from more slots. A line is *light* if it is a plain
-//! overwrite, whose cost is known from its own size. Reads, deletes and conditional writes are *heavy*. A light line
-//! may start beyond the usual number, as an *extra* line, if [`width`] finds that all running lines are light and
-//! finish quickly. It must also get *spare room*, the node's allowance for the extra lines of all batches.
+//! Concurrent writes share their disk syncs, so a bulk load gains from more slots. A line's *weight* is one of these:
+//!
+//! - *Heavy*: a read, a delete or a conditional write, in one of the usual slots.
+//! - *Light*: a plain overwrite, whose cost is known from its own size, in one of the usual slots.
+//! - *Extra*: a light line that starts although the usual slots are taken. [`width`] allows that if all running lines
+//!   are light and finish quickly. The line must also get *spare room*, the node's allowance for the extra lines of all
+//!   batches.
 //!
 //! # Lines that run again
 //! Both cases are rare:
@@ -92,9 +95,9 @@ struct Scheduler {
     running_names: HashSet<ObjectName>,
     /// The expected size of the values of the running lines.
     running_bytes: usize,
-    /// The size of the largest recent result. It is the estimate for a read whose value has an unknown size.
+    /// For reads: the size of the largest recent result. It is the estimate if the value has an unknown size.
     recent_bytes: Option<usize>,
-    /// The last known size of a stored value. It is the estimate for a write whose old value has an unknown size.
+    /// For writes: the last known size of a stored value. It is the estimate if the old value has an unknown size.
     measured_bytes: usize,
     /// Whether the last result was a 429. The next line then does not wait for memory. Otherwise, on a node that stays
     /// out of memory, each of thousands of lines would wait for its whole timeout.
@@ -162,7 +165,8 @@ impl Scheduler {
     }
 
     /// Sends the results of earlier lines until this one may start: its key is free, and it has memory and a slot.
-    /// Returns whether it runs as a heavy, a light or an extra line, and its reservation of memory.
+    /// Returns the line's weight, and its reservation of memory. This precedes every line, and has nothing to do with a
+    /// second turn.
     async fn wait_for_turn(
         &mut self,
         index: usize,
@@ -174,7 +178,8 @@ impl Scheduler {
             self.send_next_result().await?;
         }
 
-        // Memory comes before the slot, for which an extra line takes spare room. The other order could deadlock:
+        // Memory comes before the slot, because the slot of an extra line takes spare room. The other order could
+        // deadlock:
         // 1. This line takes spare room, finds no memory, and waits for the result of an earlier line.
         // 2. That line was refused and must run again, for which it waits until all spare room is free.
         let is_light = width::is_light(&self.state, &self.batch, line);
@@ -239,6 +244,8 @@ impl Scheduler {
     }
 
     /// The size of the stored value that a line loads, for which it needs memory. `None` for a read of unknown size.
+    ///
+    /// For a write, even a guess is returned as `Known`. `Siblings` is the rare case of a key with large siblings.
     async fn value_size(&mut self, index: usize, line: &ParsedLine, is_light: bool) -> Option<ValueSize> {
         const LOADS_NOTHING: Option<ValueSize> = Some(ValueSize::Known(0));
         let Ok(Some(line)) = line else { return LOADS_NOTHING };
@@ -307,8 +314,9 @@ impl Scheduler {
 
             let failed = |problem| Ok(LineResult::failed(name.as_ref(), problem, request_id, LineOutcome::Failed));
             let panicked = |panicked: Panicked| failed(panicked.into());
-            // The size of the siblings that the line has memory for. If the key has larger ones, `line::run` returns
-            // their size as its `Err`. Any other failure is an `Ok` with the error response.
+            // The size of the siblings that the line has memory for. Rarely, the key has larger ones. `line::run` then
+            // returns their size as its `Err`, and the line must run again. Any other failure is an `Ok` that holds the
+            // error response, as built by `failed`.
             let siblings = memory.size.siblings();
 
             // The first run of the line, which is usually the only one. Only the oldest line may still wait for memory.
@@ -321,12 +329,14 @@ impl Scheduler {
             // `contained` catches a panic, so that it fails only this line.
             let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
 
+            // Report to `width` how the line has ended.
             let ending = result.as_ref().map_or(LineOutcome::Failed, |result| result.ending);
             // Fewer extra lines start while the node reads from its disk, whichever request caused the read.
             let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
             let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
-            // `end` adapts the number of extra lines to this line's duration. It returns true if the line must run
-            // again: it is light and was refused without writing anything, in a batch that has had extra lines.
+            // `end` frees the line's spare room, and adapts the number of extra lines to its duration. Rarely it
+            // returns true, and the line must run again: it is light and was refused without writing anything, in a
+            // batch that has had extra lines.
             let gets_second_turn = width.end(started, ending, rows, began.elapsed());
 
             if gets_second_turn {
@@ -346,9 +356,9 @@ impl Scheduler {
                 Err(larger_siblings) => return TaskOutcome::NeedsMemory(ValueSize::Siblings(larger_siblings)),
             };
 
-            // A result stays in memory until all earlier ones are sent. If that of a read is unexpectedly large and the
-            // budget has no room for it, it is dropped. The read runs again later, and is counted in the metrics then.
-            // The result of a write must reach the client in any case.
+            // Rare: a result stays in memory until all earlier ones are sent, and the budget may have no room for an
+            // unexpectedly large one. The result of a read is then dropped. The read runs again later, and is counted
+            // in the metrics then. A write cannot be repeated, so its result is always kept.
             if operation == Operation::Get && !memory.may_keep(text.len()) {
                 return TaskOutcome::NeedsMemory(ValueSize::Known(text.len()));
             }
