@@ -5,9 +5,9 @@
 //! majority, and replicas report who else has read the key for a condition ([`evaluators`](crate::evaluators)). So at
 //! least one learns of the other. This file is the step between that read and the evaluation:
 //!
-//! 1. B has read the key for Bob's write, and asks its own record of evaluators for permission (`evaluate`). Usually
-//!    that is granted at once, without any message, and the store evaluates the condition. The rest of this file is
-//!    for the rare other case.
+//! 1. B has read the key for Bob's write, and looks in its *record of evaluators*, a table in memory of the other nodes
+//!    that the replicas have reported (`evaluate`). Usually there are none. Permission is then granted without any
+//!    message, and the store evaluates the condition. The rest of this file is for the rare other case.
 //! 2. This time the record names A, which is working on Ann's write. B asks A again and again (`MayEvaluate`).
 //! 3. A gives permission once a majority has Ann's write (`is_evaluating`).
 //! 4. B reads the key again, finds her version, and goes back to step 1. It passes A as `asked`, so that it does not
@@ -50,7 +50,8 @@ pub(super) struct OtherEvaluators {
     ticket: Ticket,
     /// The evaluators that have yet to give permission.
     awaited: Vec<AwaitedEvaluator>,
-    /// The evaluators that have given permission, or are left out.
+    /// The evaluators that the write is done with: they have given permission, or are left out. One that was asked and
+    /// has yet to reply is in `awaited`, not here.
     asked: NodeList,
     /// When the write next checks on the awaited evaluators.
     check_at: Now,
@@ -98,8 +99,11 @@ impl Write {
         self.coordinate(now, actions);
     }
 
-    /// Requests this node's permission to evaluate the condition, now that its store holds what a majority holds. The
-    /// decision arrives in `on_permission`. The evaluation itself is part of `update`.
+    /// Asks this node's record of evaluators whether the condition may be evaluated, now that the store holds what a
+    /// majority holds.
+    ///
+    /// Despite its name, this evaluates nothing. The decision arrives in `on_permission`, which calls `update` to have
+    /// the store evaluate the condition and write.
     pub(super) fn evaluate(&mut self, actions: &mut Actions) {
         if !self.excludes_other_evaluators() {
             return self.update(actions);
@@ -128,7 +132,9 @@ impl Write {
     /// 2. A does not know yet that the new replicas serve reads, and reads from A and X.
     /// 3. B reads from B and Y, so no replica tells it of A.
     fn evaluators_before_move(&self) -> NodeList {
-        // In this phase of a move, reads have switched to the new replicas, and writes still go to both sets.
+        // In the phase `Filled` of a move, reads have switched to the new replicas, and writes still go to both sets.
+        // So the write set includes A. Any of its replicas may have been evaluating, so all that are reachable are
+        // asked.
         if self.plan.phase != MovePhase::Filled {
             return NodeList::new();
         }
@@ -137,8 +143,8 @@ impl Write {
 
     /// Whether another replica could evaluate the condition if this node stopped.
     fn can_leave_to_successor(&self) -> bool {
-        // A write is offered to the other replicas only once, and `Avoided` says that this has happened. `Unknown` says
-        // that one of them may have begun it.
+        // A write is handed over only once. `OwnDisk::Avoided` says that this has happened, whether because of a slow
+        // disk or a shutdown. `Outcome::Unknown` says that another replica may already have begun the write.
         if self.own_disk == OwnDisk::Avoided || self.outcome() == Outcome::Unknown {
             return false;
         }
@@ -205,7 +211,8 @@ impl Write {
         AwaitedEvaluator { node, sent_at: now, patience: patience_with(node, view, &self.timers), awaited_until }
     }
 
-    /// Whether the write is waiting for the permission of another evaluator.
+    /// Whether the write is waiting for the permission of another evaluator. Once the client has its response
+    /// (`is_answered`), it waits no longer.
     pub(super) fn awaits_evaluators(&self) -> bool {
         !self.is_answered && self.other_evaluators.as_ref().is_some_and(|others| !others.awaited.is_empty())
     }
@@ -331,7 +338,9 @@ impl Write {
     /// ticket in this node's record of evaluators.
     pub fn is_evaluating(&self) -> bool {
         match self.phase {
+            // The write has not begun here, has failed here, or is left to another node.
             Phase::Unwritten | Phase::Forwarding(_) => false,
+            // The key is being read, or the store is evaluating the condition. A response this early is a failure.
             Phase::Reading | Phase::Updating => !self.is_answered,
             // In these phases the version exists, and is being sent to the replicas.
             Phase::FirstRound(_) | Phase::SecondRound(_) => !self.has_failed() && !self.is_seen_by_next_evaluator(),
@@ -374,7 +383,7 @@ fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
         return timers.late_after(view);
     }
 
-    // A forwarded write must begin within the forward timeout. The wait takes half of that, and leaves the rest for the
-    // write.
+    // The usual case. A forwarded write must begin within the forward timeout. The wait takes half of that, and leaves
+    // the rest for the write.
     timers.forward_timeout() / 2
 }

@@ -24,8 +24,8 @@
 //!
 //! An entry that contributes to the JSON is a *field*. Two other kinds matter in this file:
 //!
-//! - A *head* stands for a write and all that it builds on, and says when the document expires. Concurrent writes leave
-//!   one head each.
+//! - A *head* records a write's time and id, and when the document expires. A write replaces the heads that it has
+//!   seen, so there is usually one. After the two patches above there are two, Ann's and Bob's.
 //! - A *mark* only records what a write has done, such as removing an object. A *TTL mark* keeps a TTL in force, until
 //!   a write sets another TTL or deletes the document.
 //!
@@ -161,8 +161,8 @@ impl Document {
     /// Each concurrent write has left a *head*, an entry with its time and id. `life.heads` are those of the last life,
     /// and `life.span` is when that life began and expires.
     ///
-    /// Rarely, a head is *redundant*: two replicas have applied the same request, and it adds only the second attempt.
-    /// Such a head is left out so that a retry does not change the ETag.
+    /// Rarely, a head is *redundant*. Say n1 applies Ann's PUT, and n2 applies her retry and gives her an ETag. When
+    /// n1's head arrives, the content stays the same. So that head is left out, and her ETag stays valid.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         // `combined_dot` hashes the heads in this order, which is the same on every replica.
@@ -198,7 +198,7 @@ impl Document {
     }
 
     /// The sibling's value before rendering: empty, or the length of the JSON in a summary. It is `None` only if the
-    /// last life has no field (`life.shows`). Whether that life has expired makes no difference here.
+    /// last life has no field. `life.shows` is true for such a field, even if that life has expired.
     fn placeholder_value(&self, life: &Life) -> Option<Bytes> {
         match self.summarized {
             Some(0) => None,
@@ -353,13 +353,13 @@ impl Object {
     /// Reduces a deleted or expired document to a tombstone: its heads and TTL marks. Returns whether it had more.
     pub(crate) fn shrink_document(&mut self) -> bool {
         let held = &self.as_document().entries;
-        // The document is either deleted or expired. A deleted one has no fields, so one that still has a value is
-        // expired.
+        // The caller has checked that the document is deleted or expired. `has_value` ignores expiry, so it is false
+        // only for a deleted one.
         let has_expired = self.has_value();
 
-        // Heads and TTL marks stay (`is_summarized`), with one exception. A document can have had a value in spite of a
-        // concurrent delete, whose head is of `Kind::Deletion`. Without its fields, `version` would take it for deleted
-        // because of that head, and drop its expiry time.
+        // Heads and TTL marks stay (`is_summarized`), with one exception. Say Ann's patch has survived Bob's concurrent
+        // delete, and has now expired. His head, of `Kind::Deletion`, must go with her fields. Otherwise `version`
+        // would take the document for deleted, and drop its expiry time.
         let stays = |entry: &Entry<'_>| entry.kind.is_summarized() && !(has_expired && entry.kind == Kind::Deletion);
         let entries: Entries = held.iter().filter(stays).collect();
 
@@ -382,6 +382,7 @@ impl Object {
             return None;
         }
 
+        // The part of the object's context that belongs to the last life.
         let mut context = life.writes_in(&self.context);
 
         // The context must also cover the heads, and the marks that a nested object was removed in this life. A PUT
@@ -425,7 +426,8 @@ impl Object {
     ///   total in an entry of `Kind::Ending`. The document expires. n1 has missed the TTL, and adds 1. The noted 10 is
     ///   *taken* from its tally of 11, so that the new document shows 1.
     /// - Duplicates. n1 adds 5, the response is lost, and the retry adds 5 at n2. The receipts show that both are one
-    ///   request, so the increment is *void* in one of the tallies. The derived void entries get the argument `dot`.
+    ///   request, so the increment is *void* in one of the tallies. The void entries get `dot`: that of the write under
+    ///   way, or `UNWRITTEN` in a read.
     ///
     /// Both are rare, so the result is usually the stored entries.
     fn entries_with_derived(&self, dot: Dot) -> Cow<'_, Entries> {

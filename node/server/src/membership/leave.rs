@@ -9,8 +9,9 @@
 //! | It was leaving, and was released while it restarted. | yes | hints | restarts as a new node |
 //! | It was *forgotten*. | no | rows and hints | restarts as a new node |
 //!
-//! A node is *given up* if the cluster carries on without its rows. It is forgotten if the voters were restored from
-//! disks that are older than its join, so that their topology lacks it. No member has then copied its rows (G26).
+//! To *release* a leaving node is to decide on a topology without it. A node is *given up* if the cluster carries on
+//! without its rows. It is forgotten if the voters were restored from disks that are older than its join, so that their
+//! topology lacks it. No member has then copied its rows (G26).
 //!
 //! A member's `Role` in the topology is `Normal`, `Leaving` while it hands over its partitions, or `Lost` once it has
 //! been given up. A node that restarts while it is still `Leaving` asks the voters to let it stay.
@@ -73,7 +74,8 @@ impl Member {
 
     /// Whether the cluster has removed this node and carries on without its data.
     ///
-    /// This is the conclusion if the node is no member, and this process knows no other reason for that.
+    /// A topology does not say why it lacks a node. So this is assumed unless this very process was asked to leave, or
+    /// was forgotten. A node that was released while it restarted therefore counts as given up too.
     pub(super) fn is_given_up(&self) -> bool {
         let is_removed = matches!(self.own_role_in(self.topology()), None | Some(Role::Lost));
         is_removed && !self.departure.is_asked_to_leave && !self.is_forgotten()
@@ -132,9 +134,11 @@ impl Member {
         let this = self.task.this.id;
         // `places_of` gives this node's replica slot in each partition. `None` means that reads do not go to this node.
         let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, slot)| slot.is_none());
+        // The voters have released this node, as it had asked.
         let has_left = self.departure.is_asked_to_leave && topology.member(this).is_none();
         let is_closed_permanently = has_handed_over || has_left;
 
+        // A drained node refuses hints too, but only because it is about to stop. It remains a member.
         self.task.store.hints().set_closed(is_closed_permanently || self.task.drain.is_drained());
         is_closed_permanently
     }
@@ -154,13 +158,14 @@ impl Member {
         self.close_hints_if_departing();
 
         // Just after a start, the role may come from an outdated topology. Wait until enough other members have told
-        // this node of theirs, or have had the time to. `chain` holds the sequence of topologies.
+        // this node of theirs, or have had the time to. `chain` is this node's part in agreeing on topologies.
         if !self.chain.has_waited_for_topology(this, now) {
             return;
         }
 
         // The node is `Leaving`, but it was an earlier process that was asked to leave. After such a restart the node
-        // asks the voters to let it stay, on every tick until they have decided.
+        // asks the voters to let it stay, on every tick until they have decided. The string names who requests the
+        // change.
         if role == Some(Role::Leaving) && !self.departure.is_asked_to_leave {
             self.request_unchecked(Change::Stay(this), "its restart".into());
             return;
@@ -178,7 +183,8 @@ impl Member {
 
     /// Whether this node has passed on all rows and hints that the cluster still wants from it.
     fn has_handed_over_everything(&self) -> bool {
-        // `has_left` says that this node has no rows left of partitions that now belong to others.
+        // Despite its name, `transfers.has_left` is about rows, not membership: this node has none left of the
+        // partitions that belong to others in this topology.
         let are_rows_done = self.is_given_up() || self.task.transfers.has_left(self.topology().epoch());
         if !are_rows_done {
             return false;
@@ -200,8 +206,9 @@ impl Member {
         // `write` runs the closure in the background, and then calls `on_departure_recorded` with the result.
         self.write(
             move |files| {
-                // The old data is moved aside into a folder. With this note, that folder does not replace the one of an
-                // earlier departure, which may have the only copies of some writes.
+                // The next start moves this node's files into a `left-…` folder, which normally replaces that of an
+                // earlier departure. But the earlier folder may have the only copies of some writes, whereas a node
+                // that has passed everything on leaves nothing unique. This note makes the start keep such a folder.
                 if !is_given_up {
                     files.note_handed_over()?;
                 }

@@ -26,8 +26,8 @@
 //! | a constant below | 0 for a flag, or as the constant says | see there |
 //!
 //! With the totals, a client that has read 10 and resets the counter removes exactly those 10, and later increments
-//! stay. With the counts, a write notices that another one has removed an object: fewer of its creations are left than
-//! the client has seen.
+//! stay. With the counts, a write notices that an object was removed. Say Ann and Bob have both created `/cart`, and a
+//! client reads the count 2. If its PUT finds fewer of those two creations, another write has removed the cart since.
 //!
 //! A token is limited in size, so notes can be left out. The flag `COMPLETE` says that none was. A read of
 //! `{"likes":10}`, where n1 has added 7 and n2 has added 3, gives the notes (n1's run, 7), (n2's run, 3), (`COMPLETE`,
@@ -56,8 +56,10 @@ const BYTES_MAX: usize = 2_000;
 /// These bytes take 3,340 characters. By default, nginx responds with 502 if all headers have more than 4,096.
 const SHARED_BYTES: usize = 2_480;
 
-/// The id of the note that says how many values the client has seen. It is also the top bit of an id: that bit is clear
-/// in the id of a [run](super::counter::RunId::id), and set in all others.
+/// The id of the note that says how many values the client has seen.
+///
+/// The constant has a second use, as the top bit of an id. That bit is clear in the id of a
+/// [run](super::counter::RunId::id), one storage instance's share of a counter, and set in all other ids.
 const VALUES: u64 = 1 << 63;
 /// The id of a flag: no note was left out.
 const COMPLETE: u64 = VALUES + 1;
@@ -68,8 +70,9 @@ const COMPLETE: u64 = VALUES + 1;
 const FURTHER_RUNS: u64 = VALUES + 2;
 /// The id of the note with the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// The id of a flag like `FURTHER_RUNS`, for the runs of an expired predecessor (see `LAST_LIFE`), which readers do not
-/// get. It is separate because it stops applying when `take_last_life` takes the predecessor out of the context.
+/// The id of a rare flag: the client's context covers runs from before the key expired and was written again. Their
+/// totals are not noted, because readers do not get them. Unlike `FURTHER_RUNS`, this flag stops applying when
+/// `take_last_life` narrows the context to the later writes.
 const HIDDEN_RUNS: u64 = VALUES + 4;
 /// The id that ends the notes. A context follows instead of a number.
 ///
@@ -140,8 +143,8 @@ pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
 /// If the client's context also covers an expired predecessor of the document, `last_life` has only the writes of the
 /// present document.
 pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>, budget: HashBudget) -> Vec<u8> {
-    // `life.has` is false for the entries of expired predecessors. A node is what readers get at one path, and a tally
-    // is the entry with the total of a run.
+    // `life.has` is false for the entries of expired predecessors. `nodes` is the JSON tree that readers get, with one
+    // node for each path. A *tally* is the entry with the total of a run.
     let life = Life::of(entries.iter().copied());
     let nodes = shown::nodes(entries);
     let tallies = entries.iter().filter(|entry| entry.kind == Kind::Tally);
@@ -306,10 +309,10 @@ impl SeenFields {
         !self.is_complete() && self.runs().next().is_some()
     }
 
-    /// Whether a run without a note is certainly one whose total the client has not read.
+    /// Whether every total that the client has read is noted. A run without a note is then one that it has not read.
     ///
-    /// This and `has_further_runs` can both be true. If a reset had removed a run before the read, the context covers
-    /// that run (`FURTHER_RUNS`), but it had no total that the client could have read.
+    /// This is about what the client was shown, whereas `has_further_runs` is about what its context covers. Both can
+    /// be true: if a reset had removed n1's run before the read, the context covers that run, but no total was shown.
     pub(super) fn has_all_runs(&self) -> bool {
         self.is_complete() && self.note(HIDDEN_RUNS).is_none()
     }
@@ -324,8 +327,9 @@ impl SeenFields {
         self.note(VALUES).map_or(self.hashes.len(), |count| count as usize)
     }
 
-    /// How many entries of [`Kind::Object`] the client has seen for the object at this path. 0 if it had none, or if
-    /// the note may have been left out; `is_complete` tells the two apart.
+    /// How many entries of [`Kind::Object`] the client has seen for the object at this path. Each write that creates
+    /// the object leaves one. The result is 0 if the client has seen none, or if the note may have been left out;
+    /// `is_complete` tells the two apart.
     pub(super) fn object_entries(&self, path: &[u8]) -> usize {
         match self.note(object_id(path)) {
             Some(count) => count as usize,
@@ -335,8 +339,8 @@ impl SeenFields {
         }
     }
 
-    /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
-    /// has seen, and that no write has changed since.
+    /// Tells for each value of a PUT whether the client has changed it. `sent` has those values, and `intact` the
+    /// stored ones that the client has seen, and that no write has changed since.
     pub(super) fn compare(&self, sent: &[&ShownNode<'_>], intact: &[ShownNode<'_>]) -> Vec<ValueChange> {
         self.hashes.compare(sent, intact)
     }

@@ -29,9 +29,9 @@
 //! apply      7     b       7
 //! ```
 //!
-//! The store chooses the dot only after the verdict, so a next version has an `Origin` that says how to finish it.
-//! `Origin::Present` keeps the name, and holds the response. `Origin::Intent` holds a [`Completion`], which fills in
-//! what depends on the dot. The invariants N1 to N14 are listed in `coordinator/src/transaction.rs`.
+//! The store chooses the dot only after the verdict, so a next version has an `Origin` that says how to finish it. This
+//! file mostly uses `Origin::Intent`, whose [`Completion`] fills in what depends on the dot. The invariants N1 to N14
+//! are listed in `coordinator/src/transaction.rs`.
 
 use std::sync::Arc;
 
@@ -83,7 +83,8 @@ impl Completion {
                 return RegisterOutcome::Intent(respond(serial));
             }
             Self::Write(receipt) => {
-                // The last entry of `past_writes` holds the version's name, and `sum`, the result if it is an addition.
+                // The last entry of `past_writes` is this write. Its `counter` is the name, and `sum` an addition's
+                // result.
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
                 Receipt { dot, sum: own.sum, ..receipt }
@@ -134,7 +135,8 @@ enum EarlierAttempts {
     Unknown,
 }
 
-/// Handles a prepare. Its purpose is one of these:
+/// Handles a prepare. In this file, `prepare.attempt` is the random id of the transaction's attempt, whereas
+/// `change.attempt` has the client's details, such as whether it is retrying. The purpose of a prepare is one of:
 ///
 /// - `Lay`, the usual one, lays the intent. It answers `Laid`, or `LaidInDoubt` if the key may have forgotten the
 ///   receipt of an earlier attempt. `LayOrRefuse` is its older form, for cluster version 9.
@@ -157,7 +159,7 @@ pub(super) fn prepare<'a>(
         None => None,
         // A recall writes nothing, so the intent of another transaction is not in its way.
         Some(other) if is_recall && other.receipt.id != change.metadata.write_id => None,
-        // The same prepare has arrived before (`attempt` is a random number for each attempt). It gets its intent (N1).
+        // The same prepare has arrived before, and has laid this intent. It gets the same serial again (N1).
         Some(own) if !is_recall && own.attempt == prepare.attempt && !own.is_committed() => Some(own.lock.serial),
         Some(other) => return Ok(locked(other)),
     };
@@ -171,6 +173,7 @@ pub(super) fn prepare<'a>(
         return Ok(answer(if is_in_doubt { IntentAnswer::LaidInDoubt(serial) } else { IntentAnswer::Laid(serial) }));
     }
 
+    // The key is not locked, or this is a recall that ignores the lock.
     match earlier? {
         EarlierAttempts::Committed(receipt) => Ok(replay(current, change, receipt, history)),
         EarlierAttempts::NoneCommitted if is_recall => Ok(answer(IntentAnswer::New)),
@@ -191,11 +194,11 @@ fn earlier_attempts(
     let id = change.metadata.write_id;
 
     let mut may_have_forgotten = false;
-    // `find_receipt` and `check_attempt` look up the id like `receipts.of`, but can also refuse the request, for
-    // example for a reused `Idempotency-Key`. `check_attempt` also refuses a retry whose receipt may be forgotten.
+    // Each arm looks up the id. `receipts.of` does only that. `find_receipt` can also refuse the request, as for a
+    // reused `Idempotency-Key`, and `check_attempt` refuses a retry whose receipt may be forgotten too.
     let receipt = match prepare.purpose {
-        // The key only reports its doubt. A commit leaves a receipt on every written key, so one key that is certain to
-        // have none lets the coordinator go on.
+        // The usual case. A key that may have forgotten the receipt says so, and does not refuse. A commit leaves a
+        // receipt on every written key, so the coordinator can go on if any one of them is certain to have none.
         PreparePurpose::Lay { .. } | PreparePurpose::Recall => {
             let receipt = history.find_receipt(change, facts)?;
             may_have_forgotten = !history.would_remember(change, facts);
@@ -245,7 +248,8 @@ fn replay(
     }
 
     // Another attempt may still be under way, and must find the receipt. So the receipt is marked as retried, which
-    // keeps it for longer, and the present version is written again to carry that mark to a majority.
+    // keeps it for longer, and the present version is written again to carry that mark to a majority. `Origin::Present`
+    // keeps the version's name, and holds the response.
     history.record_retry(earlier);
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Repeated));
     RegisterVerdict::Write(NextVersion { version: present_version(current), origin, history: Some(history) })
@@ -294,6 +298,7 @@ fn evaluate_line<'a>(
         lock: Lock { serial: IntentSerial::default(), role },
         attempt: prepare.attempt,
         receipt: receipt_of(change, laid_us),
+        // The coordinator has reads wait too if the transaction takes effect before its commit (N12).
         blocks_reads: prepare.purpose == PreparePurpose::Lay { blocks_reads: true } && !is_check,
         effect,
     };
@@ -313,7 +318,8 @@ fn present_version(current: &Object) -> Sibling {
 fn receipt_of(change: &Change, now_us: u64) -> Receipt {
     let Attempt { is_retry: is_repeated, is_client_retry: is_resent, series, fingerprint, asked_us, .. } =
         change.attempt;
-    // The dot is a placeholder. The receipt is never dated before the client's node began the request (`asked_us`).
+    // `is_retry` covers retries by a node or by the client, and `is_client_retry` only the latter. The dot is a
+    // placeholder. The receipt is never dated before the client's node began the request (`asked_us`).
     let first = Receipt::new(change.metadata.write_id, Round(0).dot(0), asked_us.max(now_us));
     Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
@@ -322,8 +328,8 @@ fn receipt_of(change: &Change, now_us: u64) -> Receipt {
 /// such intent, or that its role does not allow the action.
 ///
 /// `step.request` is the transaction's write id. `was_attempted` says that the step was sent before and got no
-/// response, so a leader may have carried it out. Unlike the prepare of that name, `Action::Recall` is for a
-/// transaction that is known to have committed, and only asks what it has written here.
+/// response, so a leader may have carried it out. `Action::Recall` changes nothing: it asks what a committed
+/// transaction has written here, whereas `PreparePurpose::Recall` asks whether it has committed.
 pub(super) fn resolve(
     current: &Object,
     step: &IntentStep,
@@ -372,7 +378,8 @@ pub(super) fn resolve(
     })
 }
 
-/// Gives the register the version of its intent. With `secondaries`, the intent stays as the committed primary.
+/// Gives the register the version of its intent. `secondaries` is `Some` for the primary (step 2), whose intent stays
+/// as `Committed`, and `None` for a secondary (step 3).
 fn apply(
     current: &Object,
     present: &Sibling,
