@@ -120,12 +120,12 @@ impl ChangeFeed<'_> {
         // `rule` is the bucket's properties, and `keep` is how long its feed retains changes. Without a feed there are
         // no origins. The caller turns any error into `None`, so the variant means nothing here.
         let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
-        // The bucket's *record* says from which stamp on this disk's entries are complete (`since`), and how far they
-        // are tidied. `began_us`, when the feed was turned on, selects the record of the present feed.
+        // The bucket's *record* is the state of its feed on this disk. `began_us`, when the feed was turned on, selects
+        // the record of the present feed. This is the copy in memory, of which only `since` is used, further down.
         let record = ledger.state.lock().record(self.core, bucket, rule.feed_start.began_us)?;
 
-        // While a batch of `upkeep` is queued, the record in memory says that more is tidied than the engine shows.
-        // So the search uses the stored record.
+        // The search needs to know how far the entries are tidied, and takes that from the copy in the engine. The copy
+        // in memory is ahead of the rows that the search sees, while a batch of `upkeep` is queued.
         let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut stamps = last_entries(engine, &entries, published, keys)?;
 

@@ -156,7 +156,7 @@ impl<'a> Draft<'a> {
 
     /// Applies the edit, and returns the entries after the write. `context` is the object's context before the write.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
-        // Clean up first. Drop the heads that this write replaces, and the expired entries that no renewal can bring
+        // Clean up first. Drop the heads that this write replaces, and the entries whose expiry is taken as final.
         // back.
         self.remove_obsolete_entries();
         // Rare: the other expired entries may become current again, so their objects must stay whole. Find those of
