@@ -8,8 +8,8 @@
 //!    repair (A4).
 //! 4. **Repair** the keys under those leaves (`reconcile.rs`).
 //!
-//! An ordinary round may leave differences to the next one. The other kinds give a guarantee for the partitions that
-//! they are given. So they skip steps 1 and 3, and where a tree is missing or untrusted, they compare every key:
+//! An ordinary round may leave differences to the next one. Three other kinds must find every difference in a given
+//! list of partitions. So they skip steps 1 and 3, and where a tree is missing or untrusted, they compare every key:
 //!
 //! | kind | afterwards |
 //! |---|---|
@@ -147,7 +147,7 @@ pub struct RepairRound {
     leaves: Vec<Leaf>,
     /// The other node's stable contexts, in a complete round.
     stable: BTreeMap<PartitionId, StableContext>,
-    /// The leaves whose difference has changed since the last check.
+    /// The leaves whose difference has changed during a pause of step 3. They are checked again, a few times at most.
     changing: Vec<Leaf>,
     /// The leaves whose difference has lasted through step 3, and which are therefore repaired.
     persistent: Vec<Leaf>,
@@ -272,9 +272,10 @@ impl RepairRound {
         }
         self.stable = partitions.iter().copied().zip(contexts).collect();
 
-        // Until a refill ends, this node cannot tell a lost row from a reaped one, so an old hint could bring back a
-        // deleted value. After `expect_copy`, the store refuses objects that have no write beyond the given context,
-        // except those of the refill itself (`Action::Copy`).
+        // During a refill, a missing row may be one that was reaped, or one that has not been copied yet. Say the other
+        // node's stable context covers n1:5, and an old hint brings that write. Storing it could bring back a deleted
+        // value. So after `expect_copy`, the store refuses objects whose writes are all covered by that context. If
+        // they are alive, the refill itself brings them (`Action::Copy`).
         if *is_refill {
             for (partition, context) in &self.stable {
                 pair.store.stability().expect_copy(*partition, context);
@@ -307,7 +308,8 @@ impl RepairRound {
         // This has each partition for which both nodes have a root, with the XOR of the two roots. 0 means equal.
         let differences = ours.differences(&theirs);
         self.outcome.compared = differences.len();
-        // Whether both nodes had a root for every shared partition. This is unrelated to a complete round.
+        // `outcome.complete` says that both nodes had a root for every shared partition. It is unrelated to
+        // `RoundPurpose::Complete`.
         self.outcome.complete = differences.len() == self.shared.len();
 
         // The first requests ask for the digests `LEVELS` below each root, which is node 0 at depth 0. `descend` runs
@@ -323,10 +325,9 @@ impl RepairRound {
     fn choose_partitions(&mut self, differences: &[(PartitionId, u64)]) -> Vec<PartitionId> {
         let pair_state = &mut self.outcome.pair_state;
 
-        // Roots also differ if only one of the two nodes stores some keys. With N=1, for example, only the first
-        // replica has a bucket's rows, and no repair can change that. `explained` has the differences for which an
-        // earlier round has found no other cause. Such a partition is skipped for as long as its difference stays
-        // exactly the same.
+        // Some differences are harmless. With N=1, for example, only the first replica has a bucket's rows, so the
+        // roots differ, and no repair can change that. `explained` has the differences that an earlier round has found
+        // to be of this kind. Drop those that have changed since, and skip the partitions of the others.
         pair_state
             .explained
             .retain(|&partition, difference| differences.binary_search(&(partition, *difference)).is_ok());

@@ -24,7 +24,8 @@
 //! - A *step* is an operation, reduced to a *guard* (the states in which its response is right) and an *effect*.
 //!   `read → a` has only a guard, `write a` only an effect, and the compare-and-set `cas a → b` has both.
 //! - A step is *open* from its begin to its end. A step without a response is *endless*, and stays open.
-//! - A *certain* step must happen. An *optional* one need not. Every endless step is optional.
+//! - A *certain* step must happen. An *optional* one need not. Every endless step is optional: a write that has timed
+//!   out may take effect at any later moment, or never.
 //! - A *witness* of a state is a step without an effect whose guard accepts that state, such as a read of it.
 //!
 //! # Rules
@@ -32,8 +33,8 @@
 //! There can still be exponentially many configurations. These rules skip most of them. Each rule is safe: if the
 //! remaining steps have an order from a configuration that it skips, they have one from a configuration that it keeps.
 //!
-//! **The code in this file can be read without them.** It applies only M1 and M5, and explains both where it does so.
-//! The others specify which choices `moves::successors` returns.
+//! **The rest of this section can be skipped on a first reading.** This file applies only M1 and M5, and explains both
+//! where it does so. The other rules specify which choices `moves::successors` returns.
 //!
 //! - **M1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
 //!   that must come before it has ended.
@@ -82,7 +83,7 @@ pub(crate) enum Outcome {
     /// The steps have no valid order.
     Impossible,
 
-    /// The budget is used up.
+    /// The budget, a limit on the number of configurations to try, is used up.
     Undecided,
 }
 
@@ -191,7 +192,8 @@ impl<'a> Search<'a> {
             };
 
             // Skip a configuration that was already tried at this event. M5: also skip it if one was tried that differs
-            // only in having used fewer of the endless steps.
+            // only in having used a subset of its endless steps. That one could still use the others, so it had every
+            // option that this one has.
             let is_new = self.visited.insert(event, &configuration);
             if !is_new {
                 continue;
@@ -209,8 +211,8 @@ impl<'a> Search<'a> {
         Outcome::Possible
     }
 
-    /// Returns the configurations that can follow one that has reached `event`, the end of a step that has not
-    /// happened.
+    /// Makes the choice at `event`, the end of a step that has not happened. Returns the configurations that can
+    /// follow. In the example at the top, the candidates at time 4 are "`write a` happens" and "`write b` happens".
     fn successors(&mut self, event: usize, configuration: &Configuration) -> Vec<Configuration> {
         self.move_cursor(event);
 

@@ -61,8 +61,8 @@ pub struct Receipt {
     pub id: u64,
     /// The dot of this attempt, which the response reports to the client.
     pub dot: Dot,
-    /// When it made this attempt, the storage instance (`dot.actor`) still had all its own writes of the key with a
-    /// counter above this one.
+    /// The dot counter up to which the writer (`dot.actor`) may have forgotten its own earlier writes when it made this
+    /// attempt.
     ///
     /// It is 0 at a replica, which keeps all that it writes, and before cluster version 11. It can be higher at a
     /// fallback, which removes its writes once it has delivered them. `stands_for` shows why that matters.
@@ -77,8 +77,9 @@ pub struct Receipt {
     /// Whether the request is known to have had several attempts, by its client or by a forwarding node. An absent
     /// replica may then hold a duplicate, so the receipt stays until every replica has seen it (V12).
     pub is_retried: bool,
-    /// Whether an attempt was applied that the client itself had marked as a retry. This is narrower than `is_retried`.
-    /// It lets a delayed first attempt of a renewal be recognised, so that it does not undo a later TTL.
+    /// Whether the client itself had marked an applied attempt as a retry. A retry by a forwarding node sets only
+    /// `is_retried`. This flag lets the row recognise a delayed first attempt of a renewal, which must not undo a later
+    /// TTL.
     pub is_resent: bool,
     /// Whether this attempt's version was dropped in favour of another attempt of the same request. A merge must then
     /// not conclude from the missing version that a client has replaced it.
@@ -167,6 +168,12 @@ impl Receipt {
 }
 
 /// The receipts of one row.
+///
+/// The last three fields record which receipts the row has dropped, so that a merge does not bring them back. A receipt
+/// goes for one of two reasons:
+///
+/// - It is old: `forgotten` has passed its time, and for a retried request `settled_us` has too.
+/// - Its client will not retry, because it has sent a later request of the same series (`answered_us`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receipts {
     /// Sorted by time. A request has one receipt for each attempt that no other attempt
@@ -340,9 +347,11 @@ fn combine_attempts(attempts: &mut Vec<Receipt>) {
     let was_retried = attempts.iter().any(|attempt| attempt.is_retried);
     let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
 
-    // Sort the latest attempt first, so that `dedup_by` keeps it and drops the earlier ones that it stands for. The
-    // fields after `dot` only choose between two receipts of the same attempt. The one with more details wins: a
-    // receipt that has travelled in a client's context has only its id and its dot.
+    // Sort the latest attempt first, so that `dedup_by` keeps it and drops the earlier ones that it stands for. If n1:8
+    // stands for n1:7, then [n2:9, n1:8, n1:7] becomes [n2:9, n1:8].
+    //
+    // The fields after `dot` only choose between two receipts of the same attempt. The one with more details wins,
+    // because a receipt that has travelled in a client's context has only its id and its dot.
     attempts.sort_unstable_by_key(|attempt| {
         let Receipt { dot, is_superseded, sum, series, fingerprint, position, knows_after, .. } = *attempt;
         Reverse((dot, is_superseded, sum, series, fingerprint, position, Reverse(knows_after)))

@@ -23,7 +23,7 @@
 //! 1. A tick finds `published` at 70, and queues a *barrier*: a small row with an fsync, which covers all earlier
 //!    writes.
 //! 2. The barrier completes, and sets `Lifecycle::durable` to 70.
-//! 3. The next tick writes 70 into the mark (whose field is also called `published`).
+//! 3. The next tick writes 70 into the mark. Its field is also called `published`, but holds this durable number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,7 +47,9 @@ use crate::store::{DataDirectory, DirectoryError, ServingState, Store, StoreCore
 use crate::versions::ActorId;
 
 pub(in crate::store) const MARK_FILE: &str = "mark";
+/// The Merkle trees as of a clean shutdown.
 const DIGESTS_FILE: &str = "digests";
+/// The Merkle trees as of the engine's last flush, for a start after a crash.
 const FLUSHED_TREES_FILE: &str = "digests-flushed";
 /// The row that a barrier writes. Its value is the engine's published sequence number when the barrier was queued.
 const BARRIER_ROW: &[u8] = b"store/mark";
@@ -63,8 +65,7 @@ pub(in crate::store) struct Lifecycle {
     mark: Mutex<HighWaterMarkFile>,
     /// The mark at the start, which also says whether the shutdown was clean. `None` if missing, or if writes are lost.
     opened_mark: Option<HighWaterMark>,
-    /// True if no peer can have seen a write of the *storage instance*, the id under which this node numbers its
-    /// writes.
+    /// True if this start has created the storage instance, so that no peer can have seen a write of it.
     instance_is_new: bool,
     /// The engine's sequence number up to which everything is known to be durable.
     durable: AtomicU64,
@@ -140,8 +141,7 @@ impl Lifecycle {
         Ok((lifecycle, engine))
     }
 
-    /// The counter of the last dot that the previous process made. It is exact after a clean shutdown. After a crash
-    /// the node takes a new instance, so the value hardly matters.
+    /// The previous process's last dot counter. It is inexact after a crash, but the node then takes a new instance.
     pub(in crate::store) fn counter(&self) -> u64 {
         self.opened_mark.map_or(0, |mark| mark.counter)
     }
@@ -188,8 +188,8 @@ impl Lifecycle {
         let never_served = !self.directory.starts().has_served();
         let current = self.directory.start().instance;
 
-        // After a crash, the node may have sent a write that never reached its own disk, so only a clean shutdown lets
-        // it keep the instance. An instance that this start has created has no writes to forget.
+        // The instance is kept if this start has created it, or if the directory is certain to have all its writes.
+        // That takes a clean shutdown: before a crash, the node may have sent a write that never reached its own disk.
         let has_all_writes = verdict == StartVerdict::Confirmed && (self.clean_mark().is_some() || never_served);
         if has_all_writes || self.instance_is_new {
             return Ok(current);
@@ -210,8 +210,8 @@ impl Lifecycle {
             && barrier[..] == mark.published.to_le_bytes()
             && let Some(trees) = digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark)
         {
-            // The next start may follow a crash, and then needs the trees that are saved with each flush. Check whether
-            // the last flush has them, so that `Store::tick` can request another flush if not.
+            // This only prepares for a later crash. It checks whether the trees were saved with the last flush too, so
+            // that `Store::tick` can request another flush if not.
             self.flushed_trees.check_last_record(partitions, engine);
             return Some(trees);
         }
@@ -239,8 +239,7 @@ impl Lifecycle {
     }
 }
 
-/// Opens the engine of the directory. If it is missing or damaged as a whole, records the loss and creates an empty
-/// one.
+/// Opens the directory's engine. If it is missing or damaged as a whole, records the loss and creates an empty one.
 fn open_or_replace_engine(
     directory: &DataDirectory,
     clock: &dyn WallClock,
@@ -274,8 +273,8 @@ fn open_or_replace_engine(
 }
 
 impl Store {
-    /// Periodic maintenance: disk guard, damage, high-water mark. Call it about once a second, on a thread that may
-    /// wait for the disk.
+    /// Checks the free space, handles damage, and updates the mark. Call it about once a second. It may block on the
+    /// disk.
     pub fn tick(&self) {
         let core = &self.core;
         core.clock.tick();
@@ -383,9 +382,9 @@ impl StoreCore {
         guard.measure_copy_room(&*self.engine);
     }
 
-    /// Whether rows copied from other nodes have arrived since the last tick, and no other writes. The tick then saves
-    /// nothing, because copies bypass the commit log, and any other write would have to wait for them to be flushed,
-    /// holding up further copies.
+    /// Whether rows copied from other nodes have arrived since the last call, and no other writes. The tick then
+    /// postpones its own small writes. Copies bypass the commit log, and a logged write must wait until they are
+    /// flushed, which would hold up further copies.
     fn is_only_copying(&self) -> bool {
         if !self.writes.sync_progress.take_is_copying() {
             return false;
@@ -415,7 +414,7 @@ impl StoreCore {
         }
     }
 
-    /// Queues a barrier, unless one is running. `writes` is the number of writes that were queued before it.
+    /// Calls `sync`, unless the last barrier from here is still running. `writes` counts the writes queued so far.
     fn send_barrier(self: &Arc<Self>, lifecycle: &Lifecycle, writes: u64) {
         if lifecycle.barrier.running.swap(true, Ordering::AcqRel) {
             return;
@@ -435,7 +434,8 @@ impl StoreCore {
         }
     }
 
-    /// Queues a barrier. When it is done, the mark and the peers can learn that all earlier writes are on disk.
+    /// Queues a barrier, even if another is running. When it is done, `Lifecycle::durable` rises, so the mark and the
+    /// peers can learn that all earlier writes are on disk.
     pub(in crate::store) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
         let core = self.clone();
         let published = self.engine.published();

@@ -5,9 +5,10 @@
 //! 2. Bob deletes the key, and later the row is reaped together with Ann's receipt.
 //! 3. Ann retries. The key looks as if it had never been written, so the deleted value comes back.
 //!
-//! So before a row is removed, the store notes the time of its latest receipt from a client, here 12:00. The write path
-//! asks for that time (`until_us`). Ann's retry says that her first attempt was no later, so it is refused with an
-//! unknown outcome. A request that began at 12:01 cannot have had a receipt in that row, and is carried out (V12).
+//! So before a row is removed, the store notes the time of its latest receipt with an `Idempotency-Key`, here 12:00. A
+//! retry says when its first attempt began, and the write path compares that with the noted time (`until_us`). Ann's
+//! began no later than 12:00, so her retry is refused with an unknown outcome. A request that began at 12:01 cannot
+//! have had a receipt in that row, and is carried out (V12).
 //!
 //! The times are approximate. In memory, the keys are hashed into groups, with one time for each group. The disk has
 //! only the latest time of all groups, and after a restart that counts for all keys. A time that is too late is safe:
@@ -16,12 +17,12 @@
 //! A row keeps a receipt for a *window* of time, in which its client may retry. There are two kinds of [`Removal`]:
 //!
 //! - `Reaped`, the usual kind, waits until the windows are over.
-//! - `Ended` follows a change of the bucket's mode, which *ends* its generation and removes its rows at once. The
-//!   requests whose window is still open, the *ended requests*, are then also remembered one by one, in memory. Their
-//!   retries are refused even if they do not say when the first attempt was.
+//! - `Ended` is rare. A change of the bucket's mode *ends* its generation, and removes its rows at once. The requests
+//!   whose window is still open are then also remembered one by one, in memory (`ended_requests`). Their retries are
+//!   refused even if they do not say when the first attempt was.
 //!
-//! Each kind has its own times, because the write path also knows how old a reaped receipt must be, and lowers the time
-//! of `Reaped` to that. It has no such bound for `Ended`.
+//! Each kind has its own times, because the write path treats them differently. If it knows that no receipt after 10:30
+//! is old enough to be reaped, it lowers a `Reaped` time of 10:45 to 10:30. An `Ended` time counts as it is.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -54,7 +55,8 @@ pub(in crate::store) enum Removal {
     Ended,
 }
 
-/// The times before which receipts are gone, in µs since 1970.
+/// For one kind of removal, the times before which receipts may be gone, in µs since 1970. A key's time is the later of
+/// `of_all_us` and that of its hash group.
 #[derive(Debug, Default)]
 struct RemovalTimes {
     /// A time that counts for every key, because it is unknown which keys' rows were removed, as after a restart.

@@ -15,8 +15,12 @@
 //! aside/<row key>     ->  the bytes of an undecodable row
 //! ```
 //!
-//! A read that finds such a row only notes it in memory. Every five seconds, a background *review* writes the missing
-//! marks, removes the outdated ones, and updates the list of keys that operators see.
+//! A read that finds either kind of row only notes it in memory. Every five seconds, a background *review* writes the
+//! missing marks, removes the outdated ones, and updates the list of keys that operators see.
+//!
+//! For example, a key collects too many siblings. The write that takes it over the limit also stores the mark, and the
+//! next review reports the key. A client then replaces the siblings. The review after that finds that the row has
+//! changed, and removes the mark.
 //!
 //! In the code, a variable named `row` is a *row key*, the key under which the engine stores the object.
 //!
@@ -90,7 +94,7 @@ impl TroubledKeys {
         keep_for_review(&self.undecodable, row);
     }
 
-    /// Notes the size of a row that was read from the engine.
+    /// Notes the size of a row that was read from the engine. `envelope` is the encoded object.
     pub(in crate::store) fn note_read(&self, siblings: &SiblingLimits, key: &Key, envelope: &[u8]) {
         if envelope.len() > BULKY_BYTES {
             self.note_bulky(key);
@@ -207,9 +211,10 @@ impl Recovery<'_> {
 
     /// Gives a row that a read has found to be large its mark, unless the row has shrunk or already has the mark.
     fn mark_if_large(&self, key: &Key) -> Result<(), StoreError> {
-        // `access` locks the key against writes. `Epoch::ANY` makes that succeed under any topology. The engine's
-        // `generation` rises with each failed write, and makes the write below fail if another one has failed
-        // meanwhile.
+        // `access` locks the key against writes. `Epoch::ANY` makes that succeed under any topology.
+        //
+        // `access.session.generation` is a number that rises with each failed write of the engine. A write that names
+        // an outdated generation is refused, so no mark is stored if what was read here may have been lost.
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
         // `stripe.latest` finds a write of the key that the engine has yet to store. Such a write brings its own mark.
@@ -218,9 +223,9 @@ impl Recovery<'_> {
             return Ok(());
         }
 
-        // A client may have resolved the siblings since they were read. `were_large` asks the in-memory record of keys
-        // whose siblings were large when last seen, so it rules out a key with one large value. `is_large` measures the
-        // row that is stored now.
+        // A client may have resolved the siblings since they were read. So the key must still have siblings of some
+        // size (`were_large`, from memory, and false for a single value), and its stored row must still be above the
+        // limit (`is_large`).
         if !self.core.siblings.were_large(key) || !self.is_large(key) {
             return Ok(());
         }
@@ -254,8 +259,10 @@ impl Recovery<'_> {
             return Ok(true);
         }
 
-        // A row stays troubled while it is large. A key without a digest has no row, because the row was set aside. It
-        // stays troubled while this node is a replica of the key (`owns`).
+        // The two kinds of troubled keys:
+        //
+        // - A key with a row (`Some`) stays troubled while the row is large.
+        // - A key without one (`None`) had its row set aside. It stays troubled while this node is one of its replicas.
         let digest = stored_digest(&*self.core.engine, key)?;
         let partition = serving.trees.partitions().partition_of(key.token());
         let is_troubled = match digest {

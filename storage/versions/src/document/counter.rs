@@ -61,9 +61,10 @@ pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
 }
 
 impl Object {
-    /// Whether this document has tallies or notes of removed ones, in the format of cluster version 8 and later.
+    /// Whether this document has a counter: a tally, or a note of what was taken from one. Always false for a document
+    /// that has only been written in the format from before cluster version 8.
     pub fn has_counters(&self) -> bool {
-        // `has_lineage` tells whether any replica has written the document in the form of cluster version 8.
+        // `has_lineage` is the test for the format.
         let entries = &self.as_document().entries;
         entries.iter().any(|entry| matches!(entry.kind, Kind::Tally | Kind::Taken)) && self.has_lineage()
     }
@@ -84,7 +85,8 @@ impl Object {
             return true;
         }
 
-        // The row keeps a limited number of receipts, and the later ones nearly fill it.
+        // The row is sure to keep only its last `KEPT` receipts. If the later ones nearly reach that number, the first
+        // attempt's receipt could be pushed out before the retry is written.
         let later =
             receipts.iter().filter(|receipt| Metadata::is_chosen_by_client(receipt.id) && !seen.contains(receipt.dot));
         if later.count() >= Receipts::KEPT * 3 / 4 {
@@ -233,9 +235,11 @@ impl<'a> Counter<'a> {
     /// Whether a note of what was taken can go, because no tally that needs it is here or can still arrive. `author` is
     /// the storage instance that is writing.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        // The run has ended if all replicas have the note (`is_stable`), or its instance has begun another run. Until
-        // then, the instance may go on adding to the old tally. In the example at the top, n1's tally of 11 would
-        // arrive without the note, and bring back the 10 that Ann has reset.
+        // The note is needed until its run has ended. Before that, the instance may go on adding to the old tally. In
+        // the example at the top, n1's tally of 11 would arrive without the note, and bring back the 10 that Ann has
+        // reset.
+        //
+        // A run has ended if all replicas have the note (`is_stable`), or its instance has begun another run.
         let has_run_ended = author.is_stable(&taken.entry) || self.is_followed(taken.run);
         if !has_run_ended {
             return false;
@@ -260,9 +264,14 @@ impl<'a> Counter<'a> {
                     return false;
                 }
 
-                // A write has removed the tally, but a later state of it can still arrive as long as the note is here.
-                // Say the note reaches up to the dot counter 20, and the void increment has 30. The note would not
-                // subtract that increment, so this entry has to. An `upto` of 0 means that there is no note.
+                // The tally is gone, but it may come back with the void increment in it:
+                //
+                // 1. A write removes the tally at the dot counter 20, and leaves a note with `upto` = 20.
+                // 2. The tally's instance has meanwhile made the void increment, at 30. Its newer tally can still
+                //    arrive.
+                // 3. The note would subtract only the increments up to 20, so this entry is still needed.
+                //
+                // An `upto` of 0 means that there is no note.
                 let may_come_back = (1..void.counter).contains(&self.taken_of(void.run).upto);
                 !may_come_back
             }

@@ -5,8 +5,9 @@
 //! replicas agree on the expiry, and readers get only the last *life*: the writes from one creation to the next expiry.
 //!
 //! A document is stored as *entries*, each with the dot of its write. Those that make up the JSON are its *fields*.
-//! Every write also leaves an entry about itself, a [head](super::head), which replaces the heads that its replica held
-//! of the present life. So most documents have one head and one life, and most of this file is for the others.
+//! Every write also leaves an entry about itself, a [head](super::head). A new head replaces those of the same life
+//! that its replica has. So most documents have one head and one life. Several heads arise only from concurrent writes,
+//! or from a write after an expiry, and most of this file is for those cases.
 //!
 //! A head has a *span*: when its life began (`born_us`) and when it expires (`expires_us`). From cluster version 8 on,
 //! it also has a *lineage*: the dots of the writes of that life, as far as its replica knew them. Lives are not stored.
@@ -36,13 +37,13 @@ use crate::{CausalContext, Dot};
 /// The last life of a key, and the heads of the lives before it.
 #[derive(Debug, Default)]
 pub(super) struct Life {
-    /// When the life began (`born_us`, and `since` as a dot counter), and when it expires (`expires_us`, 0 for never).
+    /// When the life began (`born_us`), and when it expires (`expires_us`, 0 for never). `span.since` is its beginning
+    /// as a dot counter. Unlike the field `since` below, it is always set.
     pub(super) span: LifeSpan,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
-    /// Normally `None`. It is set for heads from before cluster version 8, which have no lineage: all writes from this
-    /// dot counter on then belong to the life, in addition to `writes`. A dot counter is close to the time of its write
-    /// in µs.
+    /// Only for heads from before cluster version 8, which have no lineage. All writes from this dot counter on then
+    /// belong to the life, in addition to `writes`. A dot counter is close to the time of its write in µs.
     pub(super) since: Option<u64>,
     /// The heads of the last life, and all heads of deletes.
     pub(super) heads: Vec<Head>,
@@ -67,16 +68,17 @@ impl Life {
         // part in the division, and is kept with the last life.
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
-        // A deletion uses `born_us` for something else: the last expiry that had passed when it was written, or 0. If a
-        // document expires at 10:01 and is deleted at 10:05, this is 10:01. So despite its name, `deleted_us` is not
-        // the time of a delete. It shows that the life which expires at 10:01 has ended, although no new one follows.
+        // Despite its name, `deleted_us` is an expiry time: the latest one that a delete has followed, or 0. A deletion
+        // keeps that in its `born_us`. If a document expires at 10:01 and is deleted at 10:05, `deleted_us` is 10:01.
+        // It shows that the life which expires at 10:01 has ended, although no new one follows.
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
 
         // Compatibility: if no head has a lineage, nodes of release 0.2 may hold the document too. This branch follows
         // their rule, so that all nodes show the same fields.
         if has_no_lineage {
-            // That rule has no ended lives. A head that had expired by the last write is kept in `heads`, and only the
-            // other heads decide which writes count. If there are no others, all writes count.
+            // Their rule has no ended lives. It ignores the heads that had expired by the last write, so these go
+            // straight to `life.heads`, without adding their writes to the life. If that leaves no head, all writes
+            // count (`since` = 0).
             let last_write_us = unassigned.iter().map(|head| head.modified_us).max().unwrap_or(0);
             life.heads.extend(unassigned.extract_if(.., |head| head.span.has_ended(last_write_us)));
             if unassigned.is_empty() {
@@ -104,7 +106,8 @@ impl Life {
         // The oldest life comes first. Among heads with the same beginning, the one whose TTL was set last comes first.
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
 
-        // Each pass looks at the oldest life that is left in `heads`.
+        // Each pass looks at the oldest life that is left in `heads`. Its *deciding* head is the one whose expiry
+        // counts.
         while let Some(deciding) = deciding_head(heads) {
             let span = deciding.span;
             let deciding_dot = deciding.dot;
@@ -224,9 +227,11 @@ fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head>
     let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
 
     for head in &mut heads {
-        // `ttl_mark` is the dot counter of the mark, and 0 if the head names none. A head that had expired by
-        // `agreed_us` is skipped too: its mark may have been reaped, so a missing mark does not show a concurrent
-        // write.
+        // Two kinds of head cannot become orphans:
+        //
+        // - One that names no mark. `ttl_mark` is the mark's dot counter, or 0.
+        // - One that had expired by `agreed_us`. Its mark may have been reaped, so a missing mark does not show a
+        //   concurrent write.
         if head.span.ttl_mark == 0 || head.span.has_ended(agreed_us) {
             continue;
         }
@@ -273,8 +278,9 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
 /// 2. At 10:01, Ann sets a TTL of a minute at another replica, and replaces the field `a`. Her TTL is the later one, so
 ///    the document would expire at 10:02.
 /// 3. At 10:05, Bob patches the document at his replica, where it is still alive.
-/// 4. Suppose that his patch began another life. His lineage has the old fields, so they would be in it. But the old
-///    `a` is replaced, and Ann's new `a` would have expired. Readers would get only a part of an object (D5).
+/// 4. If Ann's TTL counted, his patch would begin another life. That life would have all old fields, which his lineage
+///    lists, except `a`: the old `a` is replaced, and Ann's new one has expired. Readers would get only a part of an
+///    object (D5).
 fn outlasting_head(heads: &[Head], span: LifeSpan) -> Option<&Head> {
     let is_after_expiry = |head: &Head| span.has_ended(head.written_us());
 

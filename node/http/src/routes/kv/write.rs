@@ -1,23 +1,29 @@
 //! Carries out a [`Write`], and builds its [`Reply`].
 //!
+//! A `Write` is a checked `request` (the key, its bucket, the options and the client) together with a `change` (the
+//! value or the edit, with its condition and TTL).
+//!
 //! Single requests and batch lines call [`answer`]. The work has three layers:
 //!
 //! 1. [`answer`] builds the reply, including the context token for the client's next write.
 //! 2. [`carry_out`] enforces the bucket's quota, passes a renewal to [`renewal`], and turns a failure into an error.
 //! 3. [`send`] admits the write and passes it to the coordinator.
 //!
-//! A *context token*, the string in `Rondo-Context`, holds a causal context and an attachment. For a document, the
-//! attachment is the *seen fields*: a record of the fields that the client has seen. For any other value, it is
-//! *citations*: copies of the *receipts* by which a key recognises retries of recent writes (V14). The code calls the
-//! attachment `seen_fields` in both cases. Citations solve this problem:
+//! A *context token*, the string in `Rondo-Context`, holds a causal context and an attachment. The code calls the
+//! attachment `seen_fields`, but it is one of two things:
+//!
+//! - For a document, the *seen fields*: a record of the fields that the client has seen.
+//! - For any other value, *citations*: copies of the *receipts* by which a key recognises retries of recent writes
+//!   (V14).
+//!
+//! Citations solve this problem:
 //!
 //! 1. Ann writes A, which only replica n1 stores, and her response is lost.
 //! 2. Bob reads A, and replaces it with B at n2, which has never had A's receipt.
 //! 3. Ann retries at n2, which would store A again. But Bob's token has cited the receipt, and his write has stored it
 //!    there.
 //!
-//! `request` is the checked request: the key, its bucket, the options and the client. `Box::pin` around a rare step
-//! keeps the future of every other write small. A `mutant` is a deliberate defect for the simulator.
+//! `Box::pin` around a rare step keeps the future of every other write small.
 
 mod renewal;
 
@@ -123,9 +129,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         Some(fields) => written.seen_fields(state, fields).await,
         None => Vec::new(),
     };
-    // A document can have counters, which are fields that increments add to. A read's token records their totals, but
-    // the response to a write does not show them. So the token gets a note that its context covers increments whose
-    // totals it lacks.
+    // A *counter* is a document's field that increments add to. A read's token records how much the client has seen of
+    // each. The response to a write has no such totals, so its token gets a note that they are unknown.
     if written.answer.has_counters {
         document::note_counters(&mut seen_fields);
     }
@@ -176,9 +181,9 @@ pub(crate) async fn carry_out(
         Box::pin(quota::excuse_non_growing_put(state, &write, refusal, timing)).await?;
     }
 
-    // This block is only for a client that restores an eventual bucket from a backup. It writes each key under a
-    // condition, and must not replace what an application writes meanwhile. Conditions are checked by one replica of
-    // the key, and an unconditional write normally bypasses it. So there are two safeguards:
+    // Rare: the client is restoring an eventual bucket from a backup. It writes each key under a condition, so as not
+    // to replace what an application writes meanwhile. But one replica of the key checks the conditions, and an
+    // application's unconditional write normally bypasses that replica. So there are two safeguards:
     //
     // 1. `serialize_writes` routes all of the bucket's writes through that replica.
     // 2. If the condition still misses a write during a failover, `is_restored` makes the restored version rank below
@@ -227,8 +232,9 @@ async fn send(
     let name = write.name();
     let Write { request, kind, mut change, preferred } = write;
 
-    // `has_spare_room` marks an extra line, which its batch runs beyond its usual concurrency. The batch has already
-    // reserved memory for it, so it is admitted without counting as a waiting write.
+    // A batch normally runs a fixed number of lines at once. `has_spare_room` marks an *extra* line, which it runs
+    // beyond that number. The batch has already reserved memory for such a line, so `Class::Free` admits it without
+    // counting it as a waiting write.
     let bytes = change.value_bytes();
     let work = RequestWork { bytes, now: state.service().now(), deadline: request.deadline };
     let permit = state.admit(if request.has_spare_room { Class::Free } else { Class::Write(work) }, &request.client)?;
@@ -295,8 +301,8 @@ fn describe_attempt(state: &HttpState, request: &ObjectRequest, name: Option<Wri
         request.client.restores(request.key.bucket()) && cluster_supports(state, ClusterVersion::RESTORED_SIBLINGS);
 }
 
-/// Whether all replicas know the flag `is_extra`, with which they refuse a batch's extra line as busy rather than hold
-/// a large value in memory for it.
+/// Whether all replicas know the flag `is_extra`. It marks a line that its batch runs beyond its usual concurrency. A
+/// replica refuses such a line as busy rather than hold a large value in memory for it.
 pub(crate) fn supports_extra_lines(state: &HttpState) -> bool {
     cluster_supports(state, ClusterVersion::EXACT_BATCHES)
 }

@@ -115,8 +115,9 @@ struct RunningMachine<M: Machine> {
     answer: Option<Result<M::Answer, Failure>>,
     /// Whether the client's task has taken the response.
     has_answered: bool,
-    /// Set while this write evaluates a condition. One replica normally evaluates all conditions on a key, but two may
-    /// overlap while that role moves. Their tickets decide which goes first, and the other waits until it is dropped.
+    /// Set while this write evaluates a condition. One replica, the *evaluator*, normally checks all conditions on a
+    /// key. During a failover two nodes may do so at once, and tickets then decide whose write goes first. The other
+    /// write waits until this ticket is dropped.
     ticket: Option<HeldTicket>,
     /// When the machine wants to be woken if no event arrives.
     wake_at: Option<Now>,
@@ -142,7 +143,8 @@ impl<M: Machine> RunningMachine<M> {
         self.now.saturating_sub(self.began)
     }
 
-    /// Waits for events, or for the time at which the machine wants to be woken, and handles them.
+    /// One turn of the loop, unrelated to step numbers: waits for events or for `wake_at`, and handles what comes
+    /// first.
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Poll::Ready(events) = self.mailbox.poll_take(context) {
             for (step, event) in events {
@@ -298,7 +300,8 @@ impl<M: Machine> RunningMachine<M> {
             }
             // A write reads the other replicas first, for example to evaluate a condition.
             Action::CatchUp(_, read) => self.start_nested_read(step, *read),
-            // Finds out whether a conditional write may go on, or must first ask other evaluators of the key.
+            // Asks this node's `evaluators` whether a conditional write may go on. If another node has lately evaluated
+            // conditions on the key too, the write must ask that node first. The first such action takes the `ticket`.
             Action::RequestPermission(_, evaluation) => {
                 let ticket = self.ticket.get_or_insert_with(|| self.driver.evaluators.take_ticket(evaluation.token));
                 let permission = ticket.permission_for(&evaluation, self.now);
@@ -307,7 +310,8 @@ impl<M: Machine> RunningMachine<M> {
             Action::Send { to, mut request, deadline, .. } => {
                 let mut reply: ReplyTo = Box::new(self.deliver(step, move |result| Event::Reply { from: to, result }));
                 if self.machine.reads_for_condition() {
-                    // The replica then also names the other nodes that have read the key for a condition.
+                    // The replica is asked to also name the other nodes that have read the key for a condition. That is
+                    // how two evaluators of a key learn of each other.
                     (request, reply) = self.driver.evaluators.mark_read(request, reply, self.driver.clock);
                 }
 
@@ -352,7 +356,10 @@ impl<M: Machine> RunningMachine<M> {
         move || clock.now() <= begin_until
     }
 
-    /// Like `is_in_time`, but also checks that the bucket still has the N for which the write was planned.
+    /// Like `is_in_time`, but also checks that the bucket still has the *first N* for which the write was planned.
+    ///
+    /// That is the N with which the bucket got its data. A resize leaves it as it is, so it changes only in the rare
+    /// case that an empty bucket gets another N.
     fn may_update(&self, key: &Key, n: FirstN, begin_until: Now) -> impl Fn() -> bool + Send + Sync + use<M> {
         let is_in_time = self.is_in_time(begin_until);
         let driver = self.driver.clone();

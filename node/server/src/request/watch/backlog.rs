@@ -40,7 +40,8 @@ const CHANGE_BYTES: usize = 1_200;
 const BYTES_PER_KEY_BYTE: usize = 5;
 const BYTES_PER_OBJECT_BYTE: usize = 4;
 
-/// Which writes of a key get an event. This is about what the client gets, and not about the replicas' reports.
+/// Whether the client gets an event for each write of a key. Despite the name, this is unrelated to the replicas'
+/// reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reporting {
     /// Every write gets its own event. This is used for the members' in-memory logs of recent writes.
@@ -51,6 +52,9 @@ pub(super) enum Reporting {
 }
 
 /// The changes that have been read for one client, but have not become events yet.
+///
+/// Each report goes into both `keys` and `queue`. When `keys` finds that a write is due, its object moves to `due`.
+/// When a report of that write reaches the front of `queue`, the object leaves `due` as an event.
 pub(super) struct Backlog {
     reporting: Reporting,
     /// Where the client resumes.
@@ -87,9 +91,9 @@ impl Backlog {
         self.fit_limit_to(changes);
 
         for tied in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
-            // Usually `tied` has one change, whose index is 0. Otherwise the index is its rank among the `subjects`:
-            // the different writes and expiries with this stamp. Reports of the same key from several nodes are one
-            // subject.
+            // Usually `tied` has one change, whose index is 0. Otherwise the `subjects` are the distinct keys, with a
+            // key's write and its expiry counted separately. If n1 reports a and b, and n2 reports b, then a has index
+            // 0, and both reports of b have index 1.
             let subjects = BTreeSet::from_iter(tied.iter().map(|(_, change)| (&change.key, change.expired_us)));
 
             for (node, change) in tied {
@@ -100,7 +104,7 @@ impl Backlog {
                 }
 
                 // Count the report. The five seconds of waiting for further ones begin at its stamp. `id` is unused,
-                // because the positions come from `queue`. `add` ignores expiries, which are due at once.
+                // because the positions come from `queue`. `keys.add` ignores expiries, which are due at once.
                 self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, visibility_of);
                 let before = ChangePosition::before(change.stamp, index, subjects.len());
                 self.queue.push_back((before, change.clone()));
@@ -142,8 +146,9 @@ impl Backlog {
 
         let mut events: Vec<(WatchEvent, ChangePosition)> = Vec::new();
         while let Some((before, change)) = self.queue.pop_front() {
-            // The first branch is the usual one. The other two are for a key with two different writes at one stamp. A
-            // client cannot resume between those, so they get one event, once no write of the key is waiting.
+            // Usually the change gets its own event, if it is due. Rarely, its key has two different writes at one
+            // stamp. A client cannot resume between those, so they wait until no write of the key awaits reports, and
+            // then share one event.
             let event = if !self.has_tied_write(before, &change) {
                 self.event_for(&change, self.reporting)
             } else if self.awaits_reports(&change) {
@@ -191,8 +196,9 @@ impl Backlog {
     /// Drops what other replicas have reported of this key at the same point, because the event that was just made
     /// covers it.
     ///
-    /// Left in the queue, such a report would be held up if a later write of the key is not due yet (`awaits_reports`).
-    /// The client's position would then stay before an event that it already has.
+    /// Say n1 and n2 both report a write of x at stamp 8, and a later write of x is not due yet. If n2's report stayed
+    /// in the queue, `awaits_reports` would make it wait for that later write. The client's position would then stay
+    /// before stamp 8, although the client has that event.
     fn drop_same_reports(&mut self, before: ChangePosition, change: &Change) {
         while let Some((point, other)) = self.queue.front() {
             let is_same = *point == before && other.key == change.key && other.expired_us == change.expired_us;

@@ -10,7 +10,8 @@
 //! 1. Ann adds 5 at n1, whose tally becomes 5. The response is lost.
 //! 2. She retries at n2, which has missed that write. Its tally becomes 5 too.
 //! 3. The copies merge, and have two receipts with one id. The later one is *void*: readers subtract its amount, and
-//!    get 5 + (5 - 5) = 5. Both are *disputed*, which keeps the ordinary clean-up (`forget_receipts`) away from them.
+//!    get 5 + (5 - 5) = 5. Both receipts are now *disputed*, so the ordinary clean-up (`forget_receipts`) leaves them
+//!    alone.
 //! 4. Some minutes later, an increment at n2 removes the void receipt (`shed_receipts`). In its place, it records that
 //!    5 was *taken* from n2's run, which readers subtract too.
 //! 5. The receipt of n1 is no longer disputed, and `forget_receipts` removes it.
@@ -61,9 +62,9 @@ pub(super) struct Receipt<'a> {
 impl<'a> Counter<'a> {
     /// Decodes the receipts of this counter, and decides which of them are void.
     ///
-    /// Besides increments, a receipt can stand for a *takeover*, which only release 0.2 made: an instance added the
-    /// total of another instance's run to its own tally. That receipt has the id of the run. So if two instances have
-    /// taken over one run, the later receipt is void, just as for a retry.
+    /// A receipt usually stands for an increment. Rarely, it stands for a *takeover*, which only release 0.2 made: n2
+    /// adds the total of a run of n1 to its own tally, and leaves a receipt with the id of that run. If n3 takes over
+    /// the same run, the later of the two receipts is void, just as for a retry.
     pub(super) fn read_receipts(&mut self, entries: impl Iterator<Item = Entry<'a>>) {
         // The receipts with one id are the attempts of one request. Sort them so that the first is the valid one, and
         // all later ones that are still in a tally are void:
@@ -74,7 +75,8 @@ impl<'a> Counter<'a> {
         let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
 
-        // The ids of the runs from which something was taken. Only the receipt of a takeover can have such an id.
+        // This matters only for takeovers, whose receipts have the id of a run. `self.taken` has the records of what
+        // resets have taken from each run.
         let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
         for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
             // Normally the first attempt is valid. But if a reset has removed the run, every takeover of that run is
@@ -147,8 +149,10 @@ impl Author<'_> {
 }
 
 impl<'a> Draft<'a> {
-    /// Whether the increment with this id was carried out before, at any path of the document that this `Draft` edits.
-    /// Fails if there is no such increment, but a different one has used the same `Idempotency-Key`.
+    /// Whether the increment with this id was carried out before, at any path of the document. Fails if there is no
+    /// such increment, but a different one has used the same `Idempotency-Key`.
+    ///
+    /// A `Draft` is a document while one write is being applied to it.
     pub(in crate::document) fn has_receipt(&self, id: u64) -> Result<bool, DocumentError> {
         // `held` has the document's entries from before this write.
         let mut is_key_used = false;
@@ -183,11 +187,12 @@ impl<'a> Draft<'a> {
         // The 1 is for the receipt of the present increment, which `counter` does not have yet.
         let count_with_new = candidates.len() + 1;
 
-        // Of the disputed receipts, only a void one in `run` may be removed. Its amount must be recorded as taken, and
-        // the end of this function does that only for `run`.
+        // A disputed receipt may be removed only if it is void and belongs to `run`. A valid one must outlast its void
+        // duplicates. The amount of a void one must be recorded as taken, which the end of this function does only for
+        // `run`.
         candidates.retain(|receipt| !receipt.is_disputed || (receipt.is_void && receipt.counted_in == run));
-        // A request's receipt may be removed early, to meet the limit. That of a takeover, whose id no client has
-        // chosen, stands for a whole tally, and is a candidate only once it is old and every replica has seen it.
+        // The receipt of a client's increment may be removed early, to meet the limit. That of a takeover stands for a
+        // whole tally, so it may go only once it is old and every replica has seen it (`may_forget`).
         candidates.retain(|receipt| Metadata::is_chosen_by_client(receipt.id) || author.may_forget(receipt));
         candidates.sort_unstable_by_key(|receipt| receipt.entry.dot);
 
