@@ -53,6 +53,9 @@
 //! | `FirstRound` | W acknowledgements. Most writes end here. | `round.rs` |
 //! | `SecondRound` | W acknowledgements of a version that replaces its concurrent versions | `second_round.rs` |
 //!
+//! A write begins in the further phase `Unwritten`, in which nothing is under way, and returns to it if it must
+//! restart.
+//!
 //! `answer.rs` decides what the client is told. In a round, a replica may be busy (`retries.rs`), miss the write
 //! (`hints.rs`), or be replaced by a fallback (`sloppy.rs`). In every phase, the partition may move to other replicas
 //! (`moves.rs`).
@@ -124,13 +127,15 @@ pub struct Write {
     timers: Timers,
     /// When the write reached this node.
     began: Now,
-    /// Until this time the client waits for this node, and no other node carries out the same request. Only until then
-    /// may the write replace versions that it learns of, because a later one could be the client's next write. Zero if
-    /// the client has gone, or if the write was forwarded and another replica may have begun it.
+    /// Until this time the write may replace versions that it learns of. Afterwards the client may have given up,
+    /// retried elsewhere and made its next write, which this one must not replace. Zero if the client has gone, or if
+    /// the write was forwarded and another replica may have begun it.
     exclusive_until: Now,
-    /// `Unknown` if this node has forwarded the write before coordinating it, and another node may have stored it.
+    /// The next two fields are for the rare case that this node forwards the write, gets no result, and then
+    /// coordinates it itself. This one is `Unknown` if another node may have stored the write, and otherwise
+    /// `NotApplied`.
     earlier_outcome: Outcome,
-    /// Set if this node coordinates the write itself, after forwarding it has brought no result.
+    /// The record of that forwarding, with the replies that have arrived since this node took over.
     earlier_attempts: Option<EarlierAttempts>,
     /// Set once a conditional write has learnt that other nodes evaluate conditions on its key. That happens while the
     /// role of evaluator moves. The write then waits for their permission, so that two conditions cannot both succeed.
@@ -160,9 +165,10 @@ impl Write {
 
         let mut identity = RequestIdentity::of(&request.change);
         let kind = WriteKind::of(&request, &identity, &plan);
-        // Write 2 of a series lets replicas forget their record of write 1, by which they recognise its duplicates.
-        // That is unsafe if write 2 may reach only a minority, because a duplicate on another replica would then
-        // surface as a write of its own. So unless W is a strict majority, the write leaves its series.
+        // A client that numbers its writes (a *series*) never retries write 1 once it has sent write 2. So write 2 lets
+        // replicas forget the record by which they recognise duplicates of write 1. That is unsafe if write 2 may reach
+        // only a minority, because a duplicate on another replica would then surface as a write of its own. So unless W
+        // is a strict majority (`needs_majority`), the write goes without its number.
         if !kind.needs_majority {
             identity.leave_series(request.origin);
         }
@@ -248,10 +254,12 @@ impl Write {
         }
 
         self.wake_at_deadline(actions);
-        // Of concurrent versions that are marked as plain overwrites, readers see only the latest.
+        // Decides whether the version is marked as a plain overwrite. Of concurrent versions with that mark, readers
+        // see only the latest.
         self.decide_overwrite_mark(now);
 
-        // `None` is the usual case. The other two read a quorum, and come to `update` afterwards.
+        // `FirstRead::None` is the usual case. The other two read a quorum, and come to `update` afterwards. The `None`
+        // for `read_replicas` says that no particular writes must be found.
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_replicas(None, now, actions),
@@ -267,12 +275,14 @@ impl Write {
     /// Asks this node's store to make a version. The same batch stores a hint for each replica that is down, unless a
     /// fallback keeps that hint.
     fn update(&mut self, actions: &mut Actions) {
-        // A second round can call `update` too, to get a later dot. Its phase then stays as it is.
+        // Enters `Updating`, unless the write already has a version. That is so if a second round calls `update` to get
+        // a later dot.
         self.phase.enter_before_version(Phase::Updating);
         // Records that this node's vote is outstanding.
         self.plan.quorum.ask(self.plan.this);
 
-        // If a fallback stands in for a replica that is down, that replica's vote does not count as failed.
+        // The replicas that need a hint here. `has_failed` is false for one that a fallback stands in for, because the
+        // fallback keeps its hint.
         let hint_for = self
             .plan
             .write_set()
@@ -360,8 +370,9 @@ impl Write {
                 self.on_evaluator_reply(from, &result, now, actions)
             }
 
-            // Results from this node's store. The step is outdated if, for example, the first round becomes durable
-            // after the second has begun. That is no vote, but it decides whether hints can be stored.
+            // Results from this node's store. The first arm is rare: the step is outdated if, for example, the first
+            // round becomes durable after the second has begun. That is no vote, but it decides whether hints can be
+            // stored.
             (ReplicaTask::Update | ReplicaTask::Merge, event) if step.is_outdated => {
                 self.on_first_round_here(&event, actions)
             }

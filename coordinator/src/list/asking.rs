@@ -9,8 +9,15 @@
 //! 2. n1's page arrives. Once the listing has used up its rows, `request_pages` asks for the next one.
 //! 3. n2's page becomes late. `hedge` sets its `late_at` to `None`, and opens a stream for n3. n2's page stays pending.
 //!
-//! A *position* is a place in the order of the listing. In a plain listing, it is a key. In a *query* of an index, it
-//! is the indexed values followed by the key.
+//! There are three kinds of listings. A *position* is a place in a listing's order.
+//!
+//! | kind | lists | a position is | recognised by |
+//! |---|---|---|---|
+//! | plain | a range of a bucket's keys | a key | |
+//! | of a *group* | the keys with one partition key, all in one partition | a key | `request.group()` |
+//! | *query* | the keys that an index finds | the indexed values, then the key | `ranking`, `search` |
+//!
+//! A query can be limited to a group.
 
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
@@ -135,7 +142,8 @@ impl List {
         }
 
         let mut selection = self.replica_selection.clone();
-        // Only a query has a `search`. It asks the replica to name the keys that have moved: see `can_look_back`.
+        // Only a query has a `search`. A write can move a key to a page that was already sent, so the replica is asked
+        // to *look back*: to also name the keys that have moved. `can_look_back` has an example.
         let mut must_know_since = None;
         if let Some(search) = &mut selection.search
             && self.can_look_back(stream)
@@ -202,8 +210,8 @@ impl List {
         is_ordinary_page && is_understood && !stream.is_fallback
     }
 
-    /// The time to which the replica must look back: when the first page was requested. `None` if no key can have moved
-    /// from the replica's next page to an earlier one.
+    /// The time since which the replica must know of all moved keys, or else its page does not count. It is when the
+    /// first page was requested. `None` if no key can have moved from the next page to an earlier one.
     fn must_know_since(&self, stream: &ReplicaStream, search: &Search) -> Option<Now> {
         // `terms` is the number of indexed values in a position. It is 0 if the query fixes the value of every field.
         // The positions are then the keys themselves, and cannot move.
@@ -223,8 +231,9 @@ impl List {
 
     /// How many rows to request from this stream, so that one more page probably completes the answer.
     fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
-        // The number of entries of the answer that this stream does not have to supply any more. A query has a
-        // `ranking`: the sorted list of its matching keys (*hits*), which is complete up to the position `through()`.
+        // `found` is how many results the listing already has, so that this stream need not supply them. A query keeps
+        // them in `ranking`, the sorted list of its matching keys (*hits*), which is complete up to the position
+        // `through()`.
         let found = match &self.ranking {
             None => self.found.entries(),
             // The replica has joined the query late, and has yet to catch up with the others. It will send the hits
@@ -256,7 +265,7 @@ impl List {
     }
 }
 
-/// Whether the node has sent all pages of the section that it was asked for.
+/// Whether the node has a stream for the section that has not failed (`is_alive`), and is not waiting for a page.
 fn has_answered(streams: &[ReplicaStream], node: NodeId, section: SectionId) -> bool {
     let mut idle = streams.iter().filter(|stream| stream.is_alive() && stream.pending.is_none());
     idle.any(|stream| stream.node == node && stream.sections.contains(&section))

@@ -23,6 +23,8 @@
 //! The write's `plan` holds the replicas, their epoch and their votes. Its *write set* has all nodes that take writes,
 //! which during a move are the old replicas and the new ones. To `reopen` a replica is to discard its vote and mark it
 //! as not asked (`is_open`), so that `send_to_unasked` sends it the write again.
+//!
+//! `self.phase` is how far the write has come. A `MovePhase` is how far the partition's move has come.
 
 use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
@@ -43,22 +45,24 @@ impl Write {
 
     /// Handles an operation that this node's own store has refused because the partition has other replicas.
     ///
-    /// `step` is the record of that operation: which node was asked to do which `task`.
+    /// `step` is the record of that operation. Its `task` is `Merge` if the store was to take a version that already
+    /// has its dot. Otherwise the store was to make a version, or to merge what the write has read.
     pub(super) fn on_moved_here(&mut self, step: OpenStep, replicas: &MovedReplicas, now: Now, actions: &mut Actions) {
+        // The usual case: the refusal names newer replicas, and the plan switches to them.
         let can_repeat = self.follow(replicas, now, actions);
         if can_repeat {
             return self.repeat_here(now, actions);
         }
 
-        // The refusal names nothing newer than the plan. So the write has learnt from another node that this node is a
-        // replica, but this node's store does not know yet. Try again a little later.
+        // If the refusal names nothing newer than the plan, the write has learnt from another node that this node is a
+        // replica, and this node's store does not know yet. Try again a little later.
         let is_store_behind = replicas.since <= self.plan.epoch;
         if is_store_behind && !self.is_answered {
             return self.schedule_retry(step, now, actions);
         }
 
-        // Give up on this node's store. `Merge` stores a version that already exists, so its refusal costs only this
-        // node's vote. After any other refusal, the write is forwarded or fails.
+        // Give up on this node's store, for example after the deadline or after too many moves. A refused `Merge` costs
+        // only this node's vote. After any other refusal, the write is forwarded or fails.
         if step.task == ReplicaTask::Merge {
             self.on_commit_failed(now, actions);
         } else {
@@ -88,8 +92,8 @@ impl Write {
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
             None => self.restart(now, actions),
-            // Rare: the write has found concurrent versions on the replicas, and has asked the store for a second
-            // version that replaces them. `update` repeats that request.
+            // Rare (`Rewriting`): the write has found concurrent versions on the replicas, and has asked the store for
+            // a second version that replaces them. `update` repeats that request.
             Some(ReplicationRound { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
                 // The version exists already, so the store only has to merge it, like any other replica.
@@ -111,8 +115,8 @@ impl Write {
 
     /// Sends the write to the replicas that the plan has now, after another replica has refused this step.
     pub(super) fn ask_current_replicas(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
-        // A *step* is a request whose result was outstanding. It is *outdated* if an earlier refusal has changed the
-        // plan and discarded this replica's vote. The replica was sent the write again then.
+        // `refused` is the record of the request. It is *outdated* if an earlier refusal has already discarded this
+        // replica's vote and sent it the write again, so that a third request is not needed.
         if !refused.is_outdated {
             // Mark the replica as not asked yet, so that it gets the write again.
             self.plan.quorum.reopen(refused.node);
@@ -132,7 +136,8 @@ impl Write {
         }
 
         let old_plan = self.plan.clone();
-        // This can be true without a change here, if an earlier refusal has already brought the plan up to date.
+        // The plan switches only a limited number of times. `can_repeat` can also be true without a switch: if B and C
+        // both refuse a request of epoch 7, B's refusal switches the plan to 8, and both are asked again.
         let can_repeat = self.plan.follow(replicas);
         // The write's *kind* records, among other things, whether W is a majority. That depends on the replicas.
         if self.plan.epoch > old_plan.epoch {
@@ -150,6 +155,7 @@ impl Write {
         doubtful_replicas.retain(|node| self.may_have_dropped_write(*node, old_plan, phase));
 
         for node in doubtful_replicas {
+            // `Merge` is a request to store the write, and `AskAgain` one that waits to be repeated.
             if node != self.plan.this {
                 self.steps.outdate(|step| {
                     step.node == node && matches!(step.task, ReplicaTask::Merge | ReplicaTask::AskAgain)
@@ -161,6 +167,8 @@ impl Write {
 
     /// Whether a replica may have dropped its copy of the partition since the write was planned.
     fn may_have_dropped_write(&self, node: NodeId, old_plan: &Plan, phase: MovePhase) -> bool {
+        // A replica that is receiving the partition now may have started its copy over:
+        //
         // 1. D is receiving the partition, and acknowledges the write.
         // 2. The members change again, so D drops its copy and starts over.
         // 3. If its vote still counted, the client would be told of W copies, of which one is gone.

@@ -32,8 +32,9 @@
 //! | gets too few votes (`Unavailable`, `TimedOut`) | as it reports | the next candidate |
 //! | stays silent | yes | the next candidate |
 //!
-//! Instead of going on to the next candidate, the request can *start over* from the first. `pause` does so after a
-//! short wait, with a new plan. `retry` does the same, but counts towards a limit, and waits longer each time.
+//! Instead of going on to the next candidate, the request can *start over* from the first, after a short wait and with
+//! a new plan. `pause` does that when the partition has moved. `retry` does it when votes were lacking: it counts
+//! towards a limit, and waits longer each time.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ use crate::pace::ReplicaTimings;
 /// What the nodes that were asked to lead have reported.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// The last failure that a replica has reported.
+    /// The last failure that a candidate has reported.
     failure: Option<Failure>,
     /// Whether a replica that was asked earlier may have become the leader since, through another request. That is
     /// possible if it is up and has only declined (`Busy`), or if the order of the candidates has changed.
@@ -87,16 +88,16 @@ impl Register {
             candidates.sort_by_key(|node| *node == this);
         }
 
-        // All nodes must choose the same leader. So the forwarder keeps waiting for a late candidate while the other
-        // replicas are just as slow.
+        // All nodes must choose the same leader. This flag makes the forwarder keep waiting for a late candidate while
+        // the other replicas are just as slow.
         self.forwarder.seeks_common_node = true;
         self.forwarder.begin(candidates);
         self.enter(RegisterPhase::Forwarding(Forwarding::default()));
         self.ask_next(now, actions);
     }
 
-    /// Gives a late candidate more time if the other replicas are no quicker. `measure` holds the response times of the
-    /// nodes.
+    /// Compares a late candidate with the other replicas, and extends its turn if they are no quicker. `measure` holds
+    /// the response times of the nodes.
     ///
     /// The driver calls this before each wake-up, and before each reply which shows that the candidate
     /// [may have run out of time](ReplicaReply::may_have_timed_out).
@@ -192,8 +193,8 @@ impl Register {
 
         match self.forwarder.candidates.pop() {
             None => self.on_no_candidate(now, actions),
-            // Lead here. If an earlier candidate may have written, `attempted_after` makes this node look for its
-            // write.
+            // This node leads. If an earlier candidate may have written, `note_attempt` has recorded that, and this
+            // node first looks for that write.
             Some(candidate) if candidate == self.plan.this => self.lead(actions),
             Some(candidate) => self.ask_to_lead(candidate, now, actions),
         }
@@ -207,9 +208,10 @@ impl Register {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
-            // `reached` is a version counter that the key had before any attempt of this request, say 40. If there was
-            // an attempt (`attempted_after` is set), its version is above 40, so the candidate needs the receipts from
-            // there on.
+            // The versions of a key are numbered, and `reached` is a number that the key had before any attempt of this
+            // request, say 40. An earlier attempt can only have written a version above 40, so the candidate needs the
+            // receipts from there on. `attempted_after` is that number once there may have been such an attempt, and
+            // `None` until then.
             reached: self.attempted_after.unwrap_or(self.request.reached),
             was_attempted: self.attempted_after.is_some(),
             remaining_ms,
@@ -233,19 +235,21 @@ impl Register {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
 
-        // The partition has moved. Start over after the shortest pause, when this node may know its new replicas.
+        // The partition has moved. Start over after the shortest pause (the 0 adds nothing to it), when this node may
+        // know the new replicas.
         if forwarding.moved_in.is_some() {
             return self.pause(now, 0, actions);
         }
 
-        // The last failure tells only of one candidate, while an earlier one may have carried out the write. So the
-        // client gets this request's own `outcome` (L4). A failure such as `Busy` has no field for it, and implies that
-        // nothing was written, so it is passed on only if that is true. Otherwise `fail` reports too few replicas.
+        // All candidates have failed. The last failure tells only of one of them, while an earlier one may have carried
+        // out the write. So the client gets this request's own `outcome` (L4).
         match forwarding.failure.take() {
             Some(Failure::Unavailable { required, acked, n, .. } | Failure::TimedOut { required, acked, n, .. }) => {
                 self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome }), actions);
             }
+            // A failure such as `Busy` implies that nothing was written, so it is passed on only if that is true.
             Some(failure) if self.outcome == Outcome::NotApplied => self.answer(Err(failure), actions),
+            // Reports that too few replicas were available.
             _ => self.fail(now, actions),
         }
     }
@@ -291,19 +295,20 @@ impl Register {
         }
 
         match result {
+            // The usual case: the candidate has carried out the request.
             Ok(ReplicaReply::Register(RegisterReply::Answered(Ok(answer)))) => {
                 if let RegisterAnswer::Written { write, .. } = &answer {
-                    // Tell this node's store that a majority has the version. `confirmed_in` would be the term of a
-                    // leader that has confirmed it as the latest, and `Round(0)` means that none has.
+                    // Tell this node's store that a majority has the version. `Round(0)` says that no leader has
+                    // confirmed it as the key's latest.
                     actions.push(RegisterAction::NoteVersion { dot: write.dot, confirmed_in: Round(0) });
                 }
                 self.answer(Ok(answer), actions);
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
-                    // The candidate has not got its votes. `ask_again` puts it back as the next candidate if more time
-                    // could help: its time limit was the very short one of a first attempt, or no other replica would
-                    // be quicker.
+                    // The candidate has not got its votes. `ask_again` may put it back as the next candidate, which
+                    // `on_failure` then turns to. It does so if more time could help: the time limit was the very short
+                    // one of a first attempt, or no other replica would be quicker.
                     self.forwarder.ask_again(from, ForwardingFailure::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
@@ -380,9 +385,9 @@ impl Register {
 
     /// Notes that a replica may have carried out a write, which makes the request's outcome `Unknown`.
     ///
-    /// `counter_before` is a version counter that the key had reached before that attempt, such as `request.reached`,
-    /// which dates from the start of the request. The next leader gets the lowest such counter (`attempted_after`), and
-    /// checks whether a version above it came from this request.
+    /// `counter_before` is a version number that the key had before that attempt. `request.reached` is one, because it
+    /// dates from the start of the request. `attempted_after` keeps the lowest, so despite its name it is not a time.
+    /// The next leader checks whether a version above it came from this request.
     pub(super) fn note_attempt(&mut self, counter_before: u64) {
         if !self.request.operation.writes() {
             return;

@@ -18,9 +18,15 @@
 //! At a node E that is no replica and is nearest to C, an ordinary write would go to C, then to A and B, and last to D.
 //! Fallbacks are used only in a sloppy quorum, and never for a conditional write.
 //!
-//! The result is `coordinators`, which is `all_coordinators` cut off after this node. `other_coordinators` takes its
-//! place if this node's store refuses the write. Both are built from one of two orders of the replicas: `evaluators`,
-//! which is the same on every node, or `reachable_coordinators`, which is nearest first.
+//! Five methods return lists of nodes:
+//!
+//! | method | returns |
+//! |---|---|
+//! | `evaluators` | the replicas in the order that all nodes share |
+//! | `reachable_coordinators` | the other replicas, nearest first |
+//! | `all_coordinators` | one of those two lists and then the fallbacks, or only this node |
+//! | `coordinators` | `all_coordinators`, cut off after this node: the nodes to ask, as in the example |
+//! | `other_coordinators` | the replicas to ask instead if this node's store refuses the write |
 //!
 //! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node.
 
@@ -37,15 +43,12 @@ impl Write {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
-    /// Which acknowledgements another coordinator must be able to collect, if a slow one is to be skipped: a majority,
-    /// the request's W (`Requested`), or those of any nodes, including fallbacks (`Sloppy`).
+    /// The acknowledgements that the next candidate must be able to collect without a slow one, if that is to be
+    /// skipped: a majority, the request's W (`Requested`), or those of any nodes, including fallbacks (`Sloppy`).
     ///
     /// If A is slow but the write needs A's acknowledgement anyway, turning to B gains nothing. For an evaluator, the
-    /// answer must not depend on W. Otherwise a write with W=2 would skip A, a racing one with W=3 would not, and
+    /// result must not depend on W. Otherwise a write with W=2 would skip A, a racing one with W=3 would not, and
     /// different replicas would check their conditions.
-    ///
-    /// A slow candidate is skipped only if the next one can collect these without it. For an evaluator this must not
-    /// depend on W, or requests with different W could choose different evaluators.
     pub(in crate::put) fn votes_of_coordinator(&self) -> VotesToLead {
         if self.kind.is_conditional() {
             return VotesToLead::Majority;
@@ -119,8 +122,10 @@ impl Write {
         self.plan.reachable_in_read_set().into_iter().filter(|&replica| self.may_coordinate(replica)).collect()
     }
 
-    /// Whether a replica may coordinate the write. Any replica may, except for a write that `stays_in_site`: one with
-    /// `local-quorum` whose condition, if it has one, can be checked in the client's site.
+    /// Whether a replica may coordinate the write. Usually any replica may.
+    ///
+    /// The exception is a write that `stays_in_site`: it has `local-quorum`, and its condition, if any, can be checked
+    /// in the client's site (its region, or its zone if there are no regions).
     pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
         // If the acknowledgements of fallbacks count towards W, the choice is not restricted to a site.
         let fallbacks_count = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
