@@ -13,9 +13,12 @@
 //! it to `Write`, the state machine of the whole write: it passes events in, and carries out the decisions
 //! (`advance_forwarding`). The *driver* is the code that runs a `Write` and does its I/O.
 //!
+//! Of the fields of `Write`, `plan` has the key's replicas and their votes, `identity` has the write id and the retry
+//! flag (`is_repeated`), and `steps` tracks the requests that await a reply.
+//!
 //! Usually the first candidate succeeds, which takes only `forward`, `send_forward` and `on_forward_reply`.
 //!
-//! The special cases are:
+//! The other cases are rare:
 //!
 //! - If no other node carries out the write, this node may *take over* and coordinate it itself (`coordinate_here`).
 //! - A node may refuse for a reason that soon passes, a `Stall`: its disk is slow, or the bucket's writes are paused
@@ -87,8 +90,8 @@ impl Write {
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
-    /// Gives the awaited candidate more time if the other replicas are just as slow, so that asking one of them would
-    /// not help.
+    /// Extends the time limit (the *turn*) of the awaited candidate if the other replicas are just as slow, so that
+    /// asking one of them would not help.
     ///
     /// `measure` has the replicas' current response times, and may send requests to measure them. The driver calls this
     /// before each wake-up, and before each reply that may mean that the candidate ran out of time.
@@ -105,8 +108,8 @@ impl Write {
     pub fn notice_stalls(&mut self, view: &View, now: Now) {
         match &mut self.phase {
             Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(&self.plan, view, now),
-            // This node coordinates, and is at the read before the write. That may be waiting for this node's own disk,
-            // or for a replica that was the key's evaluator before.
+            // This node coordinates, and is reading the key before it writes. That read may be waiting for this node's
+            // own disk, or, in a conditional write, for a replica that was the key's evaluator before.
             Phase::Reading => {
                 self.notice_own_stall(view);
                 self.notice_stalled_evaluators(view);
@@ -179,9 +182,9 @@ impl Write {
         if self.is_answered {
             return;
         }
-        // An attempt that follows an unanswered one is marked as a retry. The first is not, unless the request is a
-        // retry already (`is_repeated`). `Forwarding` must know, because after several attempts it may report success
-        // only from a marked one (C17).
+        // An attempt that follows an unanswered one is marked as a retry, so that its coordinator looks for the earlier
+        // one. The first attempt is unmarked, unless the client's request is itself a retry (`is_repeated`).
+        // `Forwarding` must know, because after several attempts it may report success only from a marked one (C17).
         let is_first_unmarked = self.marks_retries() && !self.identity.is_repeated;
         let Phase::Forwarding(forwarding) = &mut self.phase else { return };
 
@@ -253,7 +256,7 @@ impl Write {
         // Copy the `write_id`, which all attempts share, the request's series, and whether it is a retry.
         self.identity.apply_to(&mut write.change);
 
-        // `is_first` means that no node can have begun the write so far. So an attempt after a refusal is a first one
+        // Despite its name, `is_first` means that no node can have begun the write so far. It is true after a refusal
         // too.
         if !is_first {
             if self.marks_retries() {
@@ -272,6 +275,7 @@ impl Write {
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
     fn coordinate_here(&mut self, now: Now, actions: &mut Actions) {
+        // `Unwritten` is the phase in which this node has stored nothing, and has nothing under way.
         let Phase::Forwarding(forwarding) = std::mem::replace(&mut self.phase, Phase::Unwritten) else {
             unreachable!("invariant: only a forwarded write comes back")
         };
@@ -284,8 +288,8 @@ impl Write {
             self.identity.is_repeated = true;
         }
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
-        // `kind` has the decisions that steer the write. A retry must read a quorum first, to find an earlier attempt,
-        // so they are made again.
+        // `decide_kind` chooses anew how the write runs, because a retry must first read a quorum, to find an earlier
+        // attempt.
         self.decide_kind();
 
         // This node is not a replica of the key.
@@ -313,6 +317,8 @@ impl Write {
         let Some(EarlierAttempts { forwarding, replies }) = self.earlier_attempts.take() else {
             return self.answer_unavailable(actions);
         };
+        // A `round` is the sending of a stored version to the replicas. The store has rejected the write, so there is
+        // none.
         assert!(self.phase.round().is_none(), "C1: a write that has a version keeps it");
 
         self.phase = Phase::Forwarding(forwarding);

@@ -1,8 +1,8 @@
 //! Carries out a request on a register when this node acts as the leader.
 //!
 //! The methods belong to `Register`, the state machine of one request. They do no I/O: they push actions, whose results
-//! come back as events. `enter` changes the phase, after which the results of earlier actions are ignored. A *round* is
-//! a leader's term, a Paxos ballot.
+//! come back as events. `enter` changes the phase and advances `self.step`, the number that actions carry, so that the
+//! results of earlier ones are ignored. A *round* is a leader's term, a Paxos ballot.
 //!
 //! The leader first *proposes* the request to its own store, which evaluates it against the local copy. The store may
 //! demand two preparations, and the request is proposed again after each. So a new leader's first write goes like this:
@@ -57,7 +57,8 @@ pub(super) enum LeaderPhase {
         quorum: Quorum,
         /// The replicas that were not sent the version, but only asked to confirm that they have it.
         confirming: NodeList,
-        /// Whether replicas with full disks can still be asked to use their reserved space (L9).
+        /// Whether replicas that refuse because their disks are full can still be asked again, this time to use their
+        /// reserved space (L9).
         may_use_reserve: bool,
     },
 }
@@ -92,6 +93,7 @@ impl Register {
             // reached before that attempt, so the store looks for the attempt's write among later versions.
             attempted_after: self.attempted_after,
         });
+        // The store does not evaluate the request after this time. Only a forwarded write has such a limit.
         let begin_until = self.begin_until();
         actions.push(RegisterAction::ProposeHere { step: self.step, proposal, consulted, begin_until });
     }
@@ -106,12 +108,12 @@ impl Register {
     ) {
         use RegisterEvent::{Durable, Elected, Reply, Wake};
 
-        // In rare cases the leader is *overtaken*: a replica has refused it, because of a higher round or a newer
-        // topology. Suppose that n1 leads round 4, and n2 refuses because it has promised round 5. If n3 accepts, n1
-        // still has a majority, so it keeps waiting.
+        // Rare: the leader is *overtaken* if a replica has refused it, because of a higher round or a newer topology.
         //
-        // But if every replica that has yet to vote (n3) seems down or stalled, n1 is *stuck*. `elect_or_pause` then
-        // starts again, because in round 6 n1 can have the vote of n2.
+        // 1. n1 leads round 4, and n2 refuses because it has promised round 5.
+        // 2. If n3 accepts, n1 still has a majority, so it keeps waiting.
+        // 3. But if all replicas that have yet to vote (n3) are *suspects*, which seem down or stalled, n1 is *stuck*.
+        //    `elect_or_pause` then starts the request again, because in round 6 n1 can have the vote of n2.
         let is_stuck = self.votes_if_overtaken(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let RegisterPhase::Leading(leading) = &mut self.phase else { return };
 
@@ -169,13 +171,13 @@ impl Register {
             return None;
         }
 
-        // A write that a peer has forwarded may be proposed only until `begin_until`, so starting again is normally
-        // useless after that. Other requests have no such limit.
+        // Is there still time? Only a write that a peer has forwarded has a limit: it may be proposed only until
+        // `begin_until`, so starting again is normally useless after that.
         //
-        // The exception is a cluster with a *failover delay*, a very short time after which senders leave a silent
-        // node. The sender may then have allowed only that time, say 20 ms. It keeps waiting after that and asks again,
-        // and its next attempt profits from a new round. So the limit is extended by `forward_timeout`, the ordinary
-        // time that a sender waits for one leader.
+        // But the limit can be very short, say 20 ms, if the cluster has a *failover delay* after which senders leave a
+        // silent node. The sender then asks again, and its next attempt profits from a round that this node has won
+        // meanwhile. So the limit is extended by `forward_timeout`, the ordinary time that a sender waits for one
+        // leader.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
@@ -198,16 +200,19 @@ impl Register {
         self.enter(RegisterPhase::Pausing);
 
         match error {
-            // This node does not lead, and needs a round above `by`, the highest that its store has promised. The
-            // driver skips the election if this node has meanwhile won a round that is at least `outvoted_by` and above
-            // `tried_in`. Raising both rules out `by` itself. `elect_or_pause` pauses instead of electing if the
-            // partition has moved, or to give a rival time to finish.
+            // Step 1 at the top: this node does not lead, and needs a round above `by`, the highest that its store has
+            // promised. The election uses two bounds: the round must be at least `outvoted_by`, and above `tried_in`,
+            // which is normally the last round in which this node has tried the request. Both are raised, to rule out
+            // `by` itself.
+            //
+            // `elect_or_pause` pauses instead of electing if the partition has moved, or to give a rival time to
+            // finish.
             StoreError::NotLeader(by) | StoreError::Outvoted(by) => {
                 self.outvoted_by = self.outvoted_by.max(by);
                 self.tried_in = self.tried_in.max(by);
                 self.elect_or_pause(now, actions);
             }
-            // This is the first request on the key in this round (step 2). `digest` is the checksum of this node's own
+            // Step 2: this is the first request on the key in this round. `digest` is the checksum of this node's own
             // copy, for comparison with those of the other replicas.
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
             // The remaining cases are rare. Here, the partition has other replicas, so the request is planned again
@@ -215,16 +220,16 @@ impl Register {
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
             // The key may have discarded the receipt of an earlier attempt, so it is unknown whether the write was
-            // applied. Older releases cannot decode this failure, so it is reported only if the request shows that its
-            // sender is newer. It does so by a start time, or by one of the features of `needs_version_8`, such as a
-            // retry flag. Otherwise the last two arms apply.
+            // applied. Older releases cannot decode this failure, so the guard checks that the request has something
+            // which only newer ones send. If not, the last two arms apply.
             StoreError::OutcomeForgotten if self.request.operation.needs_version_8() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }
             // A full disk ends the request only if no attempt can have written, and this node cannot pass the request
             // to another leader.
             StoreError::LowDisk if self.reports_full_disk() => self.answer(Err(Failure::LowDisk), actions),
-            // For any other refusal, a client's request is forwarded once, so that another replica leads instead.
+            // For any other refusal, a client's request is forwarded once. `cannot_lead` makes `forward` ask only the
+            // other replicas.
             _ if self.is_from_client() && !self.cannot_lead => {
                 self.cannot_lead = true;
                 self.forward(now, actions);

@@ -22,8 +22,9 @@
 //! - A retried request can be applied twice. Its versions have the same write id (0 means none), and are *duplicates*.
 //!   Readers get one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and
 //!   takes them out again at its end (`set_duplicates_apart`).
-//! - A plain overwrite must replace every earlier version, but its coordinator may lack some. The other replicas report
-//!   these (`ConcurrentValues`), and the coordinator writes the value again under a later dot: its *second round*.
+//! - A plain overwrite (a PUT without a context) must replace every earlier version, but its coordinator may lack some.
+//!   The other replicas report these (`ConcurrentValues`), and the coordinator then writes the value again under a
+//!   later dot. That is the write's *second round*.
 //! - A document stores *entries*, small parts of writes, instead of versions, and has its own merge.
 
 mod cleanup;
@@ -97,14 +98,14 @@ impl Object {
         self.duplicates = Vec::new();
     }
 
-    /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their duplicates,
-    /// since the client has seen that request. It also replaces all tombstones, whose dots remain in the object's
-    /// context. An expired version is no tombstone, even without its value: another replica may have renewed it.
+    /// Applies a client's write (V2). `written` is the new version, and `context` is what the client has seen.
     ///
-    /// The dot must be new. The object's context gets all counters of the dot's storage instance up to the new one, so
-    /// the object must contain every write that the instance ever made for this key. An instance that may have lost a
-    /// write must take a new id first. That happens after a crash, a failed write that had already been sent to other
-    /// replicas, or a restored directory.
+    /// The new version replaces the siblings that `context` covers, their duplicates, and all tombstones. An expired
+    /// version is no tombstone, even without its value: another replica may have renewed it.
+    ///
+    /// The dot must be new. If it is n1:9, the object's context gets all of n1:1 to n1:9, so the object must contain
+    /// every write that the storage instance n1 ever made for this key. An instance that may have lost a write, as in a
+    /// crash, must therefore take a new id first.
     pub fn update(&mut self, context: &CausalContext, written: Sibling) {
         self.update_knowing(0, context, written);
     }
@@ -115,7 +116,7 @@ impl Object {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_duplicates();
 
-        // `is_seen_in`: the context has the version's dot or, for an overwrite that was written again, its first dot.
+        // `is_seen_in`: the context has the version's dot or, for a second round, the dot of the first.
         let seen_versions = self.siblings.iter().filter(|version| version.is_seen_in(context));
         let seen_ids: SmallVec<u64, 1> = seen_versions.map(|version| version.metadata.write_id).collect();
         self.siblings.retain(|version| {
@@ -152,9 +153,9 @@ impl Object {
 
     /// Gives a version another TTL, without creating a new version (V9), and returns it.
     ///
-    /// `renewal` is a new dot. It is only added to the context, with its instance's counters above `after` as in a
-    /// write, so that the context shows that something has changed. The version keeps its own dot. Its `renewed_us`
-    /// always rises, because a merge keeps the copy in which that is higher.
+    /// The version keeps its own dot. `renewal` is a new dot that is only added to the context, so that the context
+    /// shows that something has changed. `after` is as in `update_knowing`, and 0 on a replica. `renewed_us` always
+    /// rises, because a merge keeps the copy in which that is higher.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -200,9 +201,11 @@ impl Object {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
 
-        // Remove what the other object has replaced. `survivor` is almost always `None`. It is for two replicas that
-        // have applied the same two requests in opposite orders: each has then replaced all versions of the other, and
-        // nothing would be left. So the latest version is put back below.
+        // Remove what the other object has replaced.
+        //
+        // `survivor` is almost always `None`. Say n1 has applied the requests A and then B, and n2 has applied retries
+        // of B and then A. The last write at each replica has replaced the request that the other still holds, so a
+        // merge could leave nothing. `survivor` is then the latest version, which is put back below.
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|version| !other.has_replaced(version.dot));
 
@@ -248,7 +251,7 @@ impl Object {
             return Some(Box::new(ConcurrentValues { dots: CausalContext::default(), values: 0, document }));
         }
 
-        // A later write has replaced this one here, so a second round would only bring it back.
+        // A later write has replaced the overwrite here, so a second round would only bring it back.
         if other.siblings.iter().any(|written| !self.holds(written.dot)) {
             return None;
         }
@@ -268,10 +271,11 @@ impl Object {
         Some(Box::new(ConcurrentValues { dots, values, document: None }))
     }
 
-    /// Whether a write has missed another replica's `version`, so that its coordinator must be told. `self` is the
-    /// object that the write has produced.
+    /// Whether a write has missed `version`, which another replica holds, so that its coordinator must be told. Here
+    /// `self` is the coordinator's object, which the caller names `other`.
     fn has_missed(&self, version: &Sibling) -> bool {
-        // A tombstone that is older than the write (has a lower `rank`) cannot win against it, and so does not matter.
+        // A tombstone that is older than the write cannot win against it, and so does not matter. `rank` orders
+        // versions by their dots' counters, which are roughly times.
         if version.is_tombstone() && self.siblings.iter().any(|own| own.rank() >= version.rank()) {
             return false;
         }
@@ -328,8 +332,8 @@ impl Object {
         if unseen.is_empty() {
             context.join(&self.context);
         } else {
-            // A client that never reads gains a range of dots with each write. `thin_out` drops old ranges, which at
-            // worst leaves an extra sibling at a stale replica.
+            // The context keeps only what the client has seen. If that client never reads, it gains a range of dots
+            // with each write. `thin_out` drops old ranges, which at worst leaves an extra sibling at a stale replica.
             context.thin_out();
         }
         context.fitted([dot])
@@ -378,14 +382,14 @@ impl Object {
 
         self.live(now_us).filter(move |version| match last_writer {
             Some(winner) => version.dot == winner,
-            // Of plain overwrites that have raced, the latest hides the others. An overwrite or a delete also hides a
-            // conditional restore that has raced it.
+            // Rarely, one sibling `hides` another that was written at nearly the same time. Of two plain overwrites,
+            // the later hides the earlier. An overwrite or a delete also hides a value that a restore has put back.
             None => !self.siblings.iter().any(|other| other.hides(version)),
         })
     }
 
-    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none. It is made of their dots, except
-    /// that a register's version keeps its first dot if a leader writes it again.
+    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none. It is made of their *names*. A
+    /// version's name is its dot, except that a register's version keeps its first dot if a new leader writes it again.
     pub fn etag(&self, now_us: u64, conflict: Conflict) -> Option<ETag> {
         ETag::of(self.shown(now_us, conflict).map(Sibling::name))
     }
@@ -436,6 +440,7 @@ impl Object {
         }
 
         if self.is_document() || other.is_document() {
+            // A merge would change this document only if `other` has replaced an entry that is still here.
             return !self.has_replaced_entries(&other.context, other);
         }
 

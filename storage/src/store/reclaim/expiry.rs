@@ -1,7 +1,8 @@
 //! A background pass that reclaims the space of expired values.
 //!
-//! It goes through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time and a row key.
-//! Take a value that expires at 12:00. The pass reaches its entry at 12:01 (`dropped_until_us`), and then does this:
+//! It goes through the *expiry index* in [`Keyspace::Meta`]. An *entry* of that index consists of an expiry time and a
+//! row key, and normally has an empty value. Take a value that expires at 12:00. The pass reaches its entry at 12:01
+//! (`dropped_until_us`), and then does this:
 //!
 //! - **An ordinary object** loses the value. It keeps the version and its context, so that no older value comes back.
 //!   If another replica has renewed the value, repair brings it back.
@@ -51,7 +52,7 @@ const COUNTED_PER_SECOND: u64 = 1_000;
 /// begins at the start of the index, and so meets all unlisted documents again.
 #[derive(Default)]
 pub(in crate::store) struct Expiry {
-    /// The next pass begins at this second.
+    /// The next pass begins at this second of the store's clock.
     next_pass: u64,
     /// The second in which the last recount began.
     counted_at: u64,
@@ -79,7 +80,8 @@ impl Job for Expiry {
         // entries must stay.
         let until_us = store.dropped_until_us().min(store.buckets.unnoted_expiries_us());
 
-        // With few unlisted documents, every pass is a recount. The reset makes it begin at the time 0.
+        // With fewer than 10,000 unlisted documents, every pass is a recount. Resetting `self` makes the pass begin at
+        // the time 0, and clears the totals.
         let is_recount_due = now >= self.counted_at + self.documents / COUNTED_PER_SECOND;
         let has_time_gone_back = until_us < self.done_until_us;
         if is_recount_due || has_time_gone_back {
@@ -102,15 +104,16 @@ impl Job for Expiry {
         let entries = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
         store.prefetch_expired(&entries);
 
+        // `noted_size` is the entry's value: empty, or the size of an unlisted document.
         for (entry, noted_size) in &entries {
             let Ok(key) = Key::from_row(row_expiring(entry)) else {
                 store.remove_entry(entry, cursor.generation)?;
                 continue;
             };
 
-            // Most entries have no size, and go to `drop_values`. One with a size belongs to an unlisted document,
-            // which is only counted, without a read of its row. Once its expiry is agreed, it goes to `drop_values`
-            // too: the row may have been damaged and removed, and the entry would then stay for ever.
+            // Most entries have no size, and go to `drop_values`. An unlisted document is only counted, without a read
+            // of its row, until its expiry is agreed. It then goes to `drop_values` too, which removes the entry if the
+            // row is gone. Otherwise the entry of a damaged and removed row would stay for ever.
             let unlisted_bytes = match noted_size.first_chunk() {
                 Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
                 _ => store.drop_values(&key, entry, until_us)?,
@@ -139,12 +142,16 @@ impl Job for Expiry {
 
 impl StoreCore {
     /// Values that had expired at this time, in µs since 1970, are dropped.
+    ///
+    /// `agreed_us` is this node's clock, but no later than the time that the members agree on. It is unrelated to an
+    /// expiry being agreed.
     pub(in crate::store) fn dropped_until_us(&self) -> u64 {
         self.clock.agreed_us().saturating_sub(KEPT_FOR_US)
     }
 
-    /// Whether the stable context shows that no replica has renewed the key before the time in this entry of the index.
-    /// False while the store is not serving, because `None` is less than any time.
+    /// Whether the expiry in this entry is *agreed*: the replicas have compared their data since that time, so none has
+    /// a renewal that is missing here. `expired_us` in the stable context is the time up to which that holds. False
+    /// while the store is not serving, because `None` is less than any time.
     fn is_expiry_agreed(&self, key: &Key, entry: &[u8]) -> bool {
         time_of_expiry(entry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
@@ -175,8 +182,14 @@ impl StoreCore {
         prefetch(&*self.engine, heads.iter().map(Key::row), RowPart::Head);
     }
 
-    /// Drops the values of a key that had expired at `until_us`. `entry` is the key's entry in the expiry index. If the
-    /// row is a document that stays unlisted, returns its size.
+    /// Handles one `entry` of the expiry index, for a key whose values may have expired at `until_us`. The first case
+    /// that applies decides:
+    ///
+    /// 1. The row is gone: the entry is removed.
+    /// 2. Nothing in the row is alive, and all replicas know that: the row is reaped.
+    /// 3. It is an expired document: it is unlisted. Only this case returns a number, the document's size.
+    /// 4. It has no expired value: the entry is outdated, and is removed.
+    /// 5. The usual case: the row is written back without its expired values.
     fn drop_values(self: &Arc<Self>, key: &Key, entry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
         // `access` locks the key. This `generation` is the engine's count of failed writes. A batch that names an older
         // count fails too, so nothing is removed on the basis of a write that has failed since.
@@ -196,8 +209,8 @@ impl StoreCore {
             }
         };
 
-        // These are the small rows by which the store finds an object: its name for listings, its expiry times, and
-        // whether it is dead or has an intent.
+        // `IndexEntries` are all the small rows by which the store finds an object: those of the expiry index, its name
+        // for listings, and the markers for a dead row or an intent.
         let entries_before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
@@ -218,7 +231,7 @@ impl StoreCore {
             // agreed.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
 
-            // The entry must have the document's present expiry time. Otherwise it is outdated, and is removed below.
+            // A document has one expiry time. If the entry has another, it is outdated, and is removed below.
             let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
             // Unlisting needs cluster version 8, because earlier releases would not list a renewed document again.
             if self.features.has_exact_writes() && is_only_expiry_time {

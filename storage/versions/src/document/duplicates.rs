@@ -16,16 +16,18 @@
 //! - [`dots_of_seen_requests`] lets a write apply the rule.
 //! - [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 //!
-//! A merge applies the rule in both directions. In each, the names are those of this picture of step 3:
+//! A merge applies the rule in both directions. For the one that matters in step 3, the names in the code are:
 //!
 //! ```text
-//! copy             has seen                    entries for `price`
-//! `side` (n2)      `attempt`                   3, from `attempt`: must go
-//! `other` (n1)     `duplicate`, Bob's write    4, from Bob; the 3 from `duplicate` is missing
+//! `side`        n2's copy, from which entries may have to go
+//! `attempt`     n2's attempt, whose 3 is still in `side`
+//! `other`       n1's copy, which has not seen `attempt`
+//! `duplicate`   n1's attempt, whose 3 is missing from `other`
 //! ```
 //!
 //! Each attempt takes two consecutive dots, say n1:7 and n1:8. Its *head*, the one entry that stands for the whole
 //! write, has n1:8, and so has its receipt. All its other entries have n1:7, which `fields_dot` computes from n1:8.
+//!
 //! `receipts.duplicates()` yields one slice of receipts for each request that has several attempts. Usually there is no
 //! such request, and nothing in this file has any effect.
 
@@ -126,8 +128,8 @@ fn drop_attempts(
 fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Receipts) -> Vec<UnseenAttempt<'a>> {
     let mut unseen = Vec::new();
     for attempts in receipts.duplicates() {
-        // A duplicate counts if `other` has seen it, unless an earlier merge has marked it as superseded: that merge
-        // has decided to keep another attempt in its place (see `drop_attempts`).
+        // The duplicates are the attempts that `other` has seen. One that an earlier merge has marked as superseded is
+        // left out: that merge has decided to keep another attempt in its place (see `drop_attempts`).
         let counts_there = |attempt: &Receipt| other.context.contains(attempt.dot) && !attempt.is_superseded;
         let duplicates: Vec<_> = attempts.iter().copied().filter(counts_there).collect();
         if duplicates.is_empty() {
@@ -135,6 +137,7 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
         }
 
         for &receipt in attempts.iter().filter(|attempt| !other.context.contains(attempt.dot)) {
+            // The attempt's entries have the dot just before that of its receipt (`fields_dot`).
             let written = side.entries.iter().copied().filter(|entry| entry.dot == fields_dot(receipt.dot));
             let is_replaced = |entry: &Entry<'_>| {
                 duplicates.iter().any(|duplicate| has_lost_counterpart(other, duplicate, entry, &receipt))
@@ -146,16 +149,19 @@ fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Rec
     unseen
 }
 
-/// Whether `duplicate` has written the counterpart of `entry`, and it has been replaced. `entry` is from `attempt`.
-/// Here `side` is the copy that has seen `duplicate`, which the caller names `other`.
+/// Whether `duplicate` has written the counterpart of `entry`, and that counterpart has been replaced since. `entry` is
+/// from `attempt`.
+///
+/// Unlike elsewhere in this file, `side` is the copy that has seen `duplicate`: n1's in the example at the top.
 fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
-    // A missing counterpart was either replaced or never written: a PUT writes only the values that its coordinator
-    // finds changed, which can differ between attempts. A receipt does not list the paths that its attempt has written,
-    // only the number of values (`extent`). So the duplicate is taken to have written this value if it wrote at least
-    // as many. If it wrote 1 value and `attempt` wrote 3, the value stays.
+    // A missing counterpart was either replaced or never written, because a PUT writes only the values that its
+    // coordinator finds changed. A receipt has only the number of those values (`extent`), and not their paths. So this
+    // is a guess, for an `attempt` that wrote 3 values:
     //
-    // Kinds other than values, metadata and the TTL mark have no counterpart here. `drop_from` deals with objects and
-    // increments.
+    // - `duplicate` wrote 3 or more: it is taken to have written this value too.
+    // - It wrote fewer: it may have left this one out, so the value stays.
+    //
+    // Kinds other than values, metadata and the TTL mark give false. `drop_from` deals with objects and increments.
     let was_written = match entry.kind {
         Kind::TtlMark => AttemptExtent::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
@@ -204,7 +210,8 @@ impl UnseenAttempt<'_> {
         }
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
 
-        // Members sort after their object, so going backwards decides on them first.
+        // Look at the attempt's remaining entries. Members sort after their object, so going backwards decides on them
+        // first.
         for index in (0..merged.len()).rev() {
             let entry = merged[index];
             if entry.dot != fields_dot(self.receipt.dot) {
@@ -268,7 +275,7 @@ impl UnseenAttempt<'_> {
 /// The sum of the tallies at one path, with each request counted once.
 ///
 /// For each increment that is in two tallies, `voids` makes a temporary entry that subtracts it once. These entries get
-/// `dot` only because every entry needs one.
+/// `dot` only because every entry needs one. The closure of `sum` selects all tallies.
 fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> i128 {
     let voids = counter::voids(at_path, receipts, dot);
     let with_voids = Vec::from_iter(at_path.iter().copied().chain(voids.iter()));
@@ -305,8 +312,8 @@ impl Object {
         let mut heads = Vec::from_iter(&life.heads);
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
 
-        // Only a head whose request was carried out more than once can be redundant. It is so if the heads that still
-        // count have all its changes.
+        // Only a head whose request was carried out more than once can be redundant. It is so if the other heads, not
+        // counting those already found redundant, include all its changes.
         for head in heads.iter().filter(|head| head.has_duplicate(&receipts)) {
             let still_counts = |other: &&Head| other.dot != head.dot && !redundant.contains(&other.dot);
             let others: Vec<&Head> = heads.iter().copied().filter(still_counts).collect();
@@ -347,12 +354,11 @@ fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &
         return true;
     };
 
-    // A tally sums this increment and the earlier ones of its storage instance. It is unique if the other heads lack
-    // one of those requests.
+    // From here on, the entry is from a request with several attempts. If it is a tally, it also sums the earlier
+    // increments of its storage instance, and is unique if the other heads lack one of those requests.
     if entry.kind == Kind::Tally {
         return !head.are_earlier_requests_known(receipts, is_known);
     }
-    // What remains is an entry of a request with several attempts. Only a value counts here, and not an object or a
-    // mark. It is unique unless another head claims one of those attempts, and so has the same change.
+    // Any other entry is unique only if it is a value, and no other head claims an attempt of its request.
     entry.kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot))
 }

@@ -19,8 +19,11 @@
 //! decide on another edit first, so it does no I/O. `bucket.state` is the part of an entry that the cluster maintains
 //! itself, such as the fence. The *defaults* are the properties of buckets that do not set their own.
 //!
-//! Below cluster version 7, the entries are those of the gossiped *registry*, and `entries.are_decided()` is false. The
-//! registry has neither fences nor generations.
+//! In this file, a *change of the mode* is any change of how the bucket is stored: as plain values, as documents, or as
+//! registers.
+//!
+//! Some branches are only for clusters below version 7. Their entries are those of the gossiped *registry*, which has
+//! neither fences nor generations, and `entries.are_decided()` is false.
 
 use std::sync::Arc;
 
@@ -221,6 +224,15 @@ impl Change {
     }
 
     /// Makes the change if the examination allows it. The examination's fence is lifted in any case, even on an error.
+    ///
+    /// ```text
+    /// precondition    bucket is empty            bucket has, or may have, a key
+    /// Nothing         changed                    changed
+    /// NothingToMove   changed, new first N       changed, old first N in `resized_from`
+    /// NoKey           changed, new generation    refused
+    /// ```
+    ///
+    /// In the last two rows, an outdated examination gives `ExamineAgain` instead.
     pub(super) fn finish(
         &self,
         examination: &Examination,
@@ -278,8 +290,9 @@ impl Change {
         }
         bucket.state.feed_start = self.feed_start(&current, &bucket);
 
-        // `bucket` was derived from `current`, so it still has any fence. Our own fence is removed. A concurrent
-        // change's fence survives only a change that does not depend on the content, such as one of the TTL.
+        // `bucket` was derived from `current`, so it still has any fence. The examination's own fence is removed. The
+        // fence of a concurrent change is removed too, unless this change does not depend on the content, such as one
+        // of the TTL.
         if has_fence_held || depends_on_content {
             bucket.state.fence = None;
         }
@@ -362,14 +375,15 @@ impl Change {
     }
 
     /// Whether a resize could still change the bucket's replicas after this change.
+    ///
+    /// If N goes from 3 to 5, `current.n` is 5, and `resized_from` is 3. `self.resized` is `None` until the topology
+    /// has begun the resize, then 3 to 5, and finally 5 to 5.
     fn may_be_resized(&self, current: &Bucket, wanted: &Bucket, defaults: &Defaults) -> bool {
-        // The N of the bucket's replicas is the one in the topology (`self.resized`), or `resized_from` until the
-        // topology has one. A bucket with neither was never resized, and simply starts afresh with the wanted N.
+        // A bucket with neither was never resized, and simply starts afresh with the wanted N.
         let marked_n = current.state.resized_from.map(Replication::from);
         let Some(n_in_force) = self.resized.or(marked_n) else { return false };
 
-        // `n_in_force` is a pair, such as 3 to 5 during a resize, and equals the wanted 5 only once it is 5 to 5. So
-        // this is true if an earlier resize is unfinished, or if this change would need another one.
+        // An earlier resize is unfinished, or this change would need another one. `into` turns 5 into 5 to 5.
         if n_in_force != wanted.n.into() || current.n != wanted.n {
             return true;
         }

@@ -18,8 +18,14 @@
 //! 2. Another client writes `c`.
 //! 3. The batch is retried. Its read covers `c`, so a write with that context would replace `c`.
 //!
-//! To prevent this, each version gets a *write id*, derived from the batch's `Idempotency-Key` if it has one. A retry
-//! looks for its ids in what it reads, and writes with an empty context if it finds one.
+//! To prevent this, each version gets a *write id*, if the batch has an `Idempotency-Key`. A retry looks for its ids in
+//! what it reads, and writes with an empty context if it finds one. The ids are derived like this:
+//!
+//! ```text
+//! the batch's key + the line's number       -> the line's key, with which `request` arrives
+//! the line's key + the version's position   -> the version's key
+//! the version's key + its content           -> its write id
+//! ```
 
 mod one_by_one;
 
@@ -61,9 +67,10 @@ pub(super) async fn replace(
 
     if line.live.is_empty() {
         // Rare: all versions have expired, so the only question is whether this is the retry of an attempt that was
-        // stored in time. `expired_puts` asks a replica that about one put. Ask about the version that expired last: an
-        // earlier attempt stored the versions that were live then, so if it stored any, it stored this one.
-        // Despite its name, `of_line` is used here to derive a version's own idempotency key from its position.
+        // stored in time. `expired_puts` asks a replica that about one put, here without a condition (`None`). Ask
+        // about the version that expired last: if an earlier attempt stored any version, it stored this one.
+        //
+        // Despite its name, `of_line` derives the key of a version here, from its position.
         request.idempotency_key = line.idempotency_key.map(|key| key.of_line(line.last_expired));
         let content = versions[line.last_expired].content(request.value_bytes_max(state))?;
         let expired_put = put(&request, content);
@@ -95,8 +102,9 @@ struct StoredVersions {
     /// The dots of the versions that a reader gets.
     dots: Vec<Dot>,
     context: CausalContext,
-    /// The receipts that travel with the context. A write with this context stores them, so that its replicas recognise
-    /// a late retry of a version that it has replaced.
+    /// A *receipt* is a key's record of a write's id, which outlasts the version. *Citations* are receipts that travel
+    /// with a context. The client's next write stores them, so that its replicas recognise a late retry of a version
+    /// that it has replaced.
     citations: Citations,
     /// Whether the replica has recognised a retry, and returned the result of the earlier attempt.
     is_replayed: bool,
@@ -162,9 +170,9 @@ impl ExistingObject {
             MajorityReason::Replacement.explain(state, request, problem)
         })?;
 
-        // A *receipt* is a key's record of a write's id, which outlasts the version. The line's writes carry the
-        // receipts that the read has found, as *citations*, so that a late retry of `x` is recognised and does not
-        // bring it back. The field `seen_fields` holds citations if the key is not a document.
+        // The line's writes cite the receipts that the read has found, so that a late retry of a replaced version is
+        // recognised and does not bring it back. Despite its name, `document.seen_fields` is the field for citations if
+        // the key is not a document.
         request.document.seen_fields = read.citations(line.now_us).0.into();
         Ok(Self { read, write_ids })
     }
@@ -227,7 +235,8 @@ impl<'v> SiblingsLine<'v> {
             let Content { value, metadata, expiry } = version.content(request.value_bytes_max(state))?;
 
             // Mix a hash of each version's content into the idempotency key, so that a retry in which any version
-            // differs is noticed.
+            // differs is noticed. `with_detail` changes only the fingerprint that receipts store, and not the write
+            // ids.
             if let Some(key) = idempotency_key {
                 let fingerprint = key.write_name_for(Some(&value), &metadata).fingerprint;
                 idempotency_key = Some(key.with_detail(fingerprint.get()));
@@ -268,6 +277,7 @@ impl<'v> SiblingsLine<'v> {
 
         request.idempotency_key = self.idempotency_key.map(|key| key.of_line(position));
         request.options.ttl = content.expiry.expiration(None, self.now_us)?;
+        // `None`: the write has no condition.
         Write::of_body(state, request, put(request, content), None).await
     }
 }
