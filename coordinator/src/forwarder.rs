@@ -21,7 +21,7 @@
 //! ```
 //!
 //! # Exceptions
-//! Three things can change A's turn. None of them lets B be asked while A can still begin.
+//! Three things can change A's turn, all only if A is late. None of them lets B be asked while A can still begin.
 //!
 //! **It ends early if A hangs** (`pass_over_stalled`, C20). The first attempt can be *brief*: its time to begin is only
 //! the failover delay, which is derived from measured response times, say 50 ms. If A *stalls*, that is, stays silent
@@ -36,8 +36,16 @@
 //!   overload. The measure is the replicas' [`pace`](crate::pace), the time that they currently take to respond or to
 //!   sync.
 //!
-//! **It continues if A replies that it has lacked time** (`ask_again`). After a brief attempt, or if it is a common
+//! **It continues if A replies that it has lacked time** (`ask_again`). After a brief attempt, or if A is a common
 //! node, A is then asked again, with a new time to begin.
+//!
+//! Three times are kept for the turn. Say the attempt is brief, and the turn is extended to 900 ms:
+//!
+//! | field | value | meaning |
+//! |---|---|---|
+//! | `brief.begin_until` | 50 ms | A can no longer begin. Without `brief`, that is so only at `min_turn_end`. |
+//! | `min_turn_end` | 400 ms | The turn would end without its extension. |
+//! | `next_ask_at` | 900 ms | The turn ends, and B is asked. |
 //!
 //! At each wake-up, the state machine calls `extend_turn_if_needed` and `pass_over_stalled`, which only move the end of
 //! the turn (`next_ask_at`). It then calls `advance` to learn whether that end has come.
@@ -69,8 +77,8 @@ pub(crate) struct Forwarder {
     pub(crate) waiting: SmallVec<NodeId, 3>,
     /// The end of the current turn, when the next node is asked: `min_turn_end`, or later if the turn is extended.
     pub(crate) next_ask_at: Now,
-    /// The node whose turn it is, as long as it may still begin the request. While it is set, no other node may be
-    /// asked. It is cleared by that node's reply, or by `advance` at `next_ask_at`.
+    /// The node whose turn it is, which is assumed to be able to begin the request. While it is set, no other node may
+    /// be asked. It is cleared by that node's reply, or by `advance` at `next_ask_at`.
     may_begin: Option<NodeId>,
     /// The end of the current turn without any extension: 400 ms in the example, even if the attempt is brief.
     /// `next_ask_at` falls back to it when there is no reply left to wait for.
@@ -131,7 +139,8 @@ pub(crate) struct Limits {
 }
 
 impl Forwarder {
-    /// Starts over with these candidates, in this order. A node that was asked before may still begin the request.
+    /// Starts, or starts over, with these candidates in this order. A node that was asked before may still begin the
+    /// request, so `may_begin` stays set, and the next node is not asked before `min_turn_end`.
     pub(crate) fn begin(&mut self, candidates: NodeList) {
         self.asked.clear();
         self.waiting.clear();
@@ -216,9 +225,9 @@ impl Forwarder {
     }
 
     /// Drops any extension of the turn, because the current node has replied or its request has failed in transit.
+    /// After a failure in transit, the turn does not end at once, but when the node's time to begin is over.
     fn end_turn(&mut self, result: &Result<ReplicaReply, ReplicaError>) {
-        // After an error no reply will come, so only the time to begin has to be waited out. For a brief attempt, that
-        // ends before the turn would.
+        // The time to begin usually ends at `min_turn_end`. For a brief attempt, it ends earlier.
         if let Some(brief) = self.brief
             && result.is_err()
         {
@@ -291,7 +300,7 @@ impl Forwarder {
         let Some(turn) = self.awaited_turn() else { return };
 
         // `probe` sends requests to the peers to measure their pace, for later calls to use. That costs messages and
-        // syncs. A brief attempt causes frequent early wake-ups, from 50 ms on, which therefore skip it.
+        // syncs, so it is skipped at the frequent early wake-ups that only check whether a brief attempt has stalled.
         let is_early = self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at);
         if !is_early {
             let peers = self.peers_to_compare(turn.node, plan, measure.view);
@@ -301,10 +310,12 @@ impl Forwarder {
         let extended_length = self.extended_length(turn.node, plan, measure);
         self.turn = Some(CandidateTurn { extended_length, ..turn });
 
-        // The extension can shrink, if the peers have become quicker. Say the turn was to end at 900 ms, it is now 700
-        // ms, and the new end is 500 ms. `earliest` makes it end at 700 ms. An end in the past would look like a late
-        // wake-up, after which the state machine waits a little longer. An end that had passed before this call is not
-        // moved to now, because that wake-up really is late.
+        // Usually the turn now ends at `turn_ends_at`. But an extension shrinks if the peers have become quicker, and
+        // that time may be in the past. The state machine would take this for a late wake-up, and wait a little longer.
+        // `earliest` prevents that. At 700 ms, with a `turn_ends_at` of 500 ms:
+        //
+        // - If the turn was to end at 900 ms, it ends now, at 700 ms.
+        // - If it was to end at 600 ms, that stays, because this wake-up really is late.
         let turn_ends_at = self.min_turn_end.max(turn.began + extended_length);
         let earliest = now.min(self.next_ask_at);
         self.next_ask_at = turn_ends_at.max(earliest);
@@ -365,8 +376,8 @@ impl Forwarder {
         true
     }
 
-    /// Makes a node that has just failed the next candidate again, and returns true if it has done so. It sends
-    /// nothing.
+    /// Makes a node that has just failed the next candidate again, and returns true if it has done so. Despite the
+    /// name, it sends nothing: the caller then calls `ask` as usual.
     ///
     /// That happens after a brief attempt, and for a leader or an evaluator whose turn still `allows_retry`.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: ForwardingFailure, now: Now) -> bool {

@@ -37,14 +37,16 @@
 //! - `src/visibility.rs` tells a watch when reads show a write. `src/staleness.rs` estimates how stale reads are.
 //!
 //! # Invariants
-//! Comments throughout the crate cite these by label. A write asserts the invariants that follow from its own state. No
-//! assertion depends on what a peer or a client sends.
+//! This is a reference list: comments throughout the crate cite these by label. A write asserts the invariants that
+//! follow from its own state. No assertion depends on what a peer or a client sends.
+//!
+//! C1 to C11 are about plain reads, writes and listings.
 //!
 //! - **C1** A client write has exactly one dot. The exception is its *second round* (`src/put/second_round.rs`): if the
 //!   replicas report versions that the coordinator lacked, it sends the write again to replace those too, perhaps with
-//!   a later dot. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be reached.
-//!   A forwarded write goes to a second replica only if the first cannot have begun it, or if both attempts would
-//!   result in a single sibling because they carry the same id of the request (`write_id`).
+//!   a later dot. Only a replica coordinates a write, or in a sloppy quorum a fallback if no replica can be reached.
+//!   Any other node forwards the write to a replica. It tries a second replica only if the first cannot have begun the
+//!   write, or if both attempts carry the same id of the request (`write_id`), and so merge into a single sibling.
 //! - **C2** A write succeeds only with W durable acknowledgements from distinct replicas. In a sloppy quorum they come
 //!   from distinct nodes, each a replica or the fallback for a different replica. The answer says whether a fallback
 //!   was counted.
@@ -66,6 +68,10 @@
 //!   or on a fallback. A replica misses a write if it is down or does not acknowledge the write in time.
 //! - **C11** A replica that has no room for a write, or does not know yet that it is a replica of the key, is asked
 //!   again for as long as the client waits.
+//!
+//! C12 to C19 are about overwrites, conditions, partition moves, retries, and sloppy and local quorums. A *blind* write
+//! is one without a context.
+//!
 //! - **C12** If W is a majority, a blind write replaces every write that W replicas acknowledged before it. It never
 //!   replaces a write that was requested after it was answered.
 //! - **C13** While the nodes agree on which nodes are up and on a key's replicas, one replica (the *evaluator*)
@@ -79,9 +85,10 @@
 //! - **C16** Blind PUTs whose W is a majority do not conflict while all replicas respond. A successful one is never
 //!   hidden by a version that was acknowledged before it began.
 //! - **C17** A replica recognises a retry by the *receipt* that an earlier attempt has left in the key's row. With W
-//!   above 1, a write that may have been attempted before therefore reads a quorum first. A node that has sent a write
-//!   to several replicas reports success only after an attempt that was marked as a retry. The mark makes the row keep
-//!   the receipt until every replica has seen it (V12).
+//!   above 1, a write that may have been attempted before therefore reads a quorum first, to find that receipt. Say a
+//!   node has forwarded a write to A, and then to B. It reports success only after an attempt that was marked as a
+//!   retry. The mark makes the row keep the receipt until every replica has seen it (V12), including A, which may have
+//!   applied the write too.
 //! - **C18** With the default settings, a sloppy request bypasses several unresponsive nodes within a second, even if
 //!   they are believed to be up. The limit on hedging (C9) does not hold it back.
 //! - **C19** `local-quorum` counts replicas in the [site](sites) of the node that the client asked, whichever replica
@@ -103,6 +110,9 @@
 //!   forwarded writes, and nodes that would step down. A slow node is needed unless the prompt replicas make a quorum
 //!   without it. A node that cannot vote is needed unless the prompt and slow replicas make one. However, a request
 //!   waits only 2 s for a completely unresponsive node.
+//!
+//! C30 and C31 matter when a node stops, or hands the evaluation of conditions to another.
+//!
 //! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
 //! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later
 //!   one reads what the earlier one has written ([`evaluators`]). A node that stops finishes its conditional writes
@@ -172,14 +182,23 @@ pub type Now = Duration;
 /// A task for the driver, which reports the result as an [`Event`]. *Here* means in this node's store, and an
 /// *envelope* is an encoded object.
 ///
-/// The driver returns exactly one event of the matching kind for each `Send`, `CatchUp`, `RequestPermission`,
-/// `HintHere`, `MergeHere`, `ReadHere` and `MayHedge`. For `UpdateHere` it returns `Updated`, and then `Durable` if the
-/// update was `Ok`. If this node's store refuses an operation because the partition has other replicas, the event is
-/// [`Event::Moved`] instead. The driver passes each event to the state machine together with the [step
-/// number](Self::step) of its action, by which the state machine matches the event to that action.
+/// | action | its event |
+/// |---|---|
+/// | `UpdateHere`, `UpdateHints` | `Updated`, and then `Durable` if the update was `Ok` |
+/// | `HintHere` | `Hinted` |
+/// | `MergeHere` | `MergedHere` |
+/// | `ReadHere`, `ReadHintsHere` | `ReadHere`, or `NotReadHere` |
+/// | `CatchUp` | `CaughtUp` |
+/// | `RequestPermission` | `Permission` |
+/// | `Send` | `Reply` |
+/// | `MayHedge` | `MayHedge` |
 ///
-/// Every operation on a store, here or on another node, carries the epoch for which it was planned. The driver reads
-/// that epoch from the state machine's `planned` at the moment when the machine returns the action.
+/// The driver returns each of these events exactly once, together with the [step number](Self::step) of its action. By
+/// that number, the state machine matches the event to the action.
+///
+/// Every operation on a store, here or on another node, carries the epoch of the topology for which it was planned. The
+/// driver gets it from the state machine's method `planned`, at the moment when the machine returns the action. If this
+/// node's store finds that the partition has got other replicas since, the event is [`Event::Moved`] instead.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Read, modify and write the key in this node's store.
@@ -190,12 +209,13 @@ pub enum Action {
         key: Key,
         /// The client's write.
         change: Box<Change>,
-        /// The N with which the bucket was created, as the write has assumed it. That changes only if an empty bucket
-        /// gets another N, and the event is then [`Event::OtherN`].
+        /// The N with which the bucket was created, as this write knows it. Rarely that is outdated, because an empty
+        /// bucket has got another N. The event is then [`Event::OtherN`].
         n: FirstN,
         /// The replicas that are down, usually none. The store keeps a hint for each, in the same batch as the write.
         hint_for: SmallVec<NodeId, 1>,
-        /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
+        /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`], because the client may
+        /// have moved on, and a late write could replace its next one.
         begin_until: Now,
     },
     /// Coordinate a write as a fallback, because none of the key's replicas can be reached. The store applies the write
@@ -236,8 +256,8 @@ pub enum Action {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Run this read, by which a write learns what the other replicas hold, starting with [`Read::begin`]. The event is
-    /// `CaughtUp`.
+    /// Run this whole read, starting with [`Read::begin`], so that a write learns what the other replicas hold. A write
+    /// needs that before it evaluates a condition, or if it may be a retry. The event is `CaughtUp`.
     CatchUp(StepNumber, Box<Read>),
     /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition, which two
     /// replicas must not do at once for one key (C31). The first such action gives the write a ticket, which orders it
@@ -373,13 +393,15 @@ pub trait Replicas {
     /// results show in later calls of `pace_of`.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
 
-    /// Returns the [pace] of the peer, or this node's own pace if this node is slower.
+    /// Returns the [pace] of the peer, which is the time that it currently takes to respond or to sync its disk.
+    /// Returns this node's own pace instead if this node is slower.
     fn pace_of(&self, peer: NodeId) -> Duration;
 
     /// Returns the [pace] of this node and of its peers.
     fn pace(&self) -> Duration;
 
-    /// Notes that a peer has asked this node to [step down](register::RegisterMessage::StepDown).
+    /// Notes that a peer has asked this node to [step down](register::RegisterMessage::StepDown): this node keeps
+    /// stalling, and should let other replicas lead for a while.
     fn step_down(&self);
 }
 

@@ -13,18 +13,17 @@
 //! - `order` remembers far enough back, so it decides. It replies `Repeated` if it has the receipt, and otherwise
 //!   `New`.
 //!
-//! So every written key is asked. After `Repeated`, the results are *recalled* from the receipts, and the client gets
-//! them again. After `New`, the request may commit. If all keys may have forgotten, the outcome is unknown.
+//! So every written key is asked. After `Repeated`, the results are read from the receipts, and the client gets them
+//! again. After `New`, the request may commit. If all keys may have forgotten, the outcome is unknown.
 //!
-//! Three kinds of call look at a receipt:
+//! Usually this takes no call of its own, because a key also answers the question when it takes its intent
+//! (`is_known_to_be_new`). The three calls in this file are for the other cases:
 //!
-//! | call | question | when |
-//! |---|---|---|
-//! | `receipt_call` | Has an earlier request committed? | The client may be retrying, and a condition has failed. |
-//! | `commit_receipt_call` | Has this coordinator committed? | Rarely: the primary is gone, and its key cannot tell. |
-//! | `recall_call` | What was the result of the write? | A commit is certain. |
-//!
-//! Usually none is needed, because a key also answers the first question when it takes its intent.
+//! | call | when | question | sent as |
+//! |---|---|---|---|
+//! | `receipt_call` | A condition fails in a possible retry. | Committed before? | `PreparePurpose::Recall` |
+//! | `commit_receipt_call` | This coordinator's commit finds no primary. | Did it commit? | `PreparePurpose::Recall` |
+//! | `recall_call` | A commit is certain. | What was the result? | `Action::Recall` |
 //!
 //! An *entry* is one operation of the transaction, and is named by its index in `entries`, which are sorted by key. A
 //! `TransactionStep` has the calls that the driver makes next. `call_each` returns a step with one call for each entry,
@@ -48,7 +47,7 @@ use crate::register::RegisterAnswer;
 pub(super) enum Committer {
     /// This coordinator, as far as it can tell. Another request has finished the transaction for it.
     This,
-    /// An earlier attempt of the client.
+    /// The coordinator of an earlier request, which the client has now retried.
     Earlier,
 }
 
@@ -94,7 +93,8 @@ impl Transaction {
     /// The call that asks a written key whether the request has committed since `attempt.since_us`. The key replies
     /// `Repeated` or `New`, or fails with `OutcomeForgotten` if its receipts do not reach back that far.
     ///
-    /// `attempt` describes the client's retrying: whether this is a retry, and since when the client has been trying.
+    /// Despite its name, `attempt` is not one run of the transaction. It describes the client's retrying: whether this
+    /// is a retry, and since when the client has been trying.
     pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> RegisterCall {
         // The question is sent as a `Prepare` with the purpose `Recall`, which lays no intent. Its line is an empty
         // check, which only carries the write id and the times in `attempt`.
@@ -113,8 +113,14 @@ impl Transaction {
         }
     }
 
-    /// Asks the written keys whether this attempt's commit has taken effect. The primary is gone, and its key has no
-    /// receipt but may have forgotten one. If no key knows, the client gets `failure`.
+    /// Rare: asks the written keys whether this coordinator's commit has taken effect. For example:
+    ///
+    /// 1. The coordinator sends its commit to the primary's key, and gets no reply.
+    /// 2. Another request finishes the transaction, and removes the primary.
+    /// 3. The coordinator sends the commit again. The key has no receipt, but is so busy that it may have forgotten
+    ///    one.
+    ///
+    /// If no other key knows either, the client gets `failure`.
     pub(super) fn look_for_commit_receipts(
         &mut self,
         failure: TransactionFailure,
@@ -158,15 +164,16 @@ impl Transaction {
         if any_reply_is(replies, IntentAnswer::Repeated) {
             self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
         } else if any_reply_is(replies, IntentAnswer::New) {
-            // The primary was aborted instead of committed, so another attempt is safe.
+            // A key remembers far enough back, and has no receipt. So the primary was aborted instead of committed, and
+            // the transaction can safely run again.
             self.remove_secondaries(AfterRemoval::BeginAgain, moment)
         } else {
             self.remove_secondaries_and_answer(Err(failure), moment)
         }
     }
 
-    /// Collects the results of a transaction that has committed. Each key replies only once it has its new value,
-    /// because the client must not be answered before that (N5).
+    /// Collects the results of a transaction that has committed, from the receipts of its written keys. Each key
+    /// replies only once it has its new value, because the client must not be answered before that (N5).
     pub(super) fn recall(&mut self, committer: Committer) -> TransactionStep {
         let writes = self.entries_where(Entry::writes);
         if writes.is_empty() {
@@ -184,7 +191,8 @@ impl Transaction {
         RegisterCall { generation: None, waits: true, ..RegisterCall::on_intent(&id, self.write_id, Action::Recall) }
     }
 
-    /// Answers the client. The transaction has taken effect, whether or not its keys still know their results.
+    /// Answers the client, given the replies to the `recall_call`s. A key that has forgotten its result does not make
+    /// the transaction fail, but a call that has failed does.
     pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>, committer: Committer) -> TransactionStep {
         for (entry, reply) in replies {
             // The key may not have its new value yet, and a listing could show the old one. So success cannot be

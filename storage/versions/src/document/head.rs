@@ -10,16 +10,18 @@
 //!
 //! # Concurrent TTLs
 //!
-//! Ann creates a document at 9:00, to expire at 10:00. Her write also leaves a *TTL mark*, an entry that the next write
-//! which sets a TTL or deletes the document removes. At 9:20 Bob patches a field. A patch leaves the TTL alone, so his
-//! head repeats hers: "expires at 10:00, set at 9:00, with Ann's mark". Now suppose that he has missed another write:
+//! A patch leaves the TTL alone, so its head *repeats* the TTL that its coordinator holds. That TTL may be outdated on
+//! another replica. To detect this, a write that sets a TTL also adds a *TTL mark*, an entry that is removed by the
+//! next write which sets a TTL or deletes the document.
 //!
-//! - A renewal at 9:10. Its head says "set at 9:10". The TTL that was set last wins, so Bob's later patch does not undo
-//!   the renewal.
-//! - A delete at 9:10. Bob's field survives it as a new document, which must not expire at 10:00 with the old one.
+//! 1. At 9:00 Ann creates a document, to expire at 10:00. She leaves the mark M.
+//! 2. At 9:10 another client renews or deletes the document, which removes M.
+//! 3. At 9:20 Bob patches a field, at a replica that has missed step 2. His head says "until 10:00, with the mark M".
+//! 4. The replicas merge, and M is gone. That makes Bob's head an *orphan*: it drops the TTL that it has repeated, and
+//!    counts as if his write had created the document.
 //!
-//! In both cases Ann's mark is gone after the merge, which makes Bob's head an *orphan*: it drops the TTL that it has
-//! repeated, and counts as if his write had created the document.
+//! After a renewal, the renewed TTL then applies, because an orphan's TTL loses against any that was really set. After
+//! a delete, Bob's field survives as a new document, which does not expire at 10:00 with the old one.
 //!
 //! A *counter* in this file is the number in a dot, such as the 7 of n1:7. It is close to the time of the write in µs,
 //! so counters and times can be compared. A head that was written before cluster version 8 has no lineage and no mark.
@@ -43,9 +45,9 @@ pub(super) struct LifeSpan {
     pub(super) since: u64,
     /// When the TTL was set. Of concurrent TTLs, the one with the latest `set_at` wins.
     ///
-    /// A patch or an increment may create the document only because its coordinator has not received it yet. It must
-    /// not override the TTL that the document has on other replicas. So it does not put its own time here, but the
-    /// latest `set_at` that its coordinator holds, or 0.
+    /// A patch or an increment that creates the document does not put its own time here. Say the document exists with a
+    /// TTL from 9:00, and a patch at 9:20 reaches a replica that has missed it. With a `set_at` of 9:20, the patch
+    /// would override that TTL. So it takes the latest `set_at` that its coordinator holds, or 0.
     pub(super) set_at: u64,
     /// When the document expires. 0 means never.
     pub(super) expires_us: u64,
@@ -79,18 +81,17 @@ pub(super) struct Head {
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of the head that the same storage instance wrote before this one in this life, or 0. It skips
-    /// requests that another replica has carried out too. Only `are_earlier_requests_known` interprets it, and has an
-    /// example.
+    /// The counter of the head that the same storage instance wrote before this one in this life, or 0. It skips the
+    /// requests that another replica has applied too (see `are_earlier_requests_known`).
     pub(super) previous: u64,
     /// The expiry that the write would have set if it had created the document. It replaces the repeated expiry if the
     /// head becomes an orphan.
     pub(super) own_expires_us: u64,
-    /// A time up to which the replicas had agreed on expiries when this head was written: all had seen every TTL that
-    /// was set before it.
+    /// A time before which every replica had seen all TTLs that were set, as known when this head was written.
     ///
-    /// A document that expired before this time may have been reaped, with its TTL mark. The missing mark then does not
-    /// show a concurrent renewal or delete, so a head that had expired by then is never made an orphan.
+    /// It is the limit for making orphans. Say it is 11:00. A document that expired at 10:00 may have been reaped, with
+    /// its TTL mark. A head that expires at 10:00 then lacks its mark without any concurrent renewal or delete, and
+    /// stays as it is.
     pub(super) agreed_us: u64,
 }
 
@@ -176,24 +177,25 @@ impl Head {
         !own.writes.shared_with(&other.writes).is_empty()
     }
 
-    /// Whether a client has seen all earlier requests that the head's storage instance has carried out in this life.
-    /// `is_known` tests whether it has seen the head with a given dot. Without a lineage, the result is false.
+    /// Whether a client has seen all earlier requests that the head's storage instance has applied in this life.
+    /// `is_known` tests whether the client has seen the head with a given dot. Without a lineage, the result is false.
     ///
     /// This matters for increments, because each instance stores only the sum of its own. A client may reset that sum
     /// only if it has seen every increment in it.
     ///
-    /// Suppose that n1 has carried out the requests A, B and C, and that this is the head of C. Usually `previous`
-    /// names B, and a client that has seen B has seen all before it. But say B was retried, and n2 has carried it out
-    /// too. The client may know B through n2's attempt alone, so n1's dot would be the wrong test. Then `previous`
-    /// skips B and names A, and B is checked separately: either of its attempts must be known.
+    /// Suppose that n1 has applied the requests A, B and C, and that this is the head of C:
+    ///
+    /// - Usually `previous` names B. A client that has seen B's dot has seen all earlier dots of n1, and so A too.
+    /// - Rarely, B was retried, and n2 has applied it too. A client can then know B without n1's dot for it. So
+    ///   `previous` names A, and B counts as seen if the dot of either attempt is.
     pub(super) fn are_earlier_requests_known(&self, receipts: &Receipts, is_known: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
         if *previous != 0 && !is_known(Dot { counter: *previous, ..self.dot }) {
             return false;
         }
 
-        // Find the requests that `previous` has skipped, like B. `duplicates` yields the receipts of each request that
-        // was carried out more than once.
+        // Find the requests that `previous` has skipped, like B. A *receipt* is the row's record of one attempt, and
+        // `duplicates` yields the receipts of each request that was applied more than once.
         let is_skipped = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
         let mut skipped =
             receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| is_skipped(attempt.dot)));

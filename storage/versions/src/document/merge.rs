@@ -30,8 +30,8 @@
 //! 2. A JSON object around such an entry is torn if the other side has removed it, and it loses a field in the merge.
 //! 3. The collected entries within a torn object are fragments.
 //!
-//! Steps 2 and 3 are in `fragments_in_last_life`. `fragments_in_ended_lives` repeats them for what is left of earlier,
-//! expired documents under the same key.
+//! Steps 2 and 3 are in `fragments_in_last_life`, which is the one to read. `fragments_in_ended_lives` repeats them for
+//! the rare key that has expired and was written again, and still stores entries of its expired documents.
 //!
 //! In this file, the type `Object` is a key's whole row. A variable named `object` is the path of a JSON object, and
 //! `Kind::Object` is the entry which says that one exists. A path is a prefix of all paths below it. In a sorted list,
@@ -103,9 +103,9 @@ impl Object {
     /// [`drop_replaced`](Self::drop_replaced) for a document: removes the entries that `held` has replaced. Returns
     /// whether there were any.
     ///
-    /// `self` is a copy that is about to be merged into `held`, a replica's row. That replica has seen all that `known`
-    /// covers, even if the row's context does not say so, as after the row was reaped. So an entry that `known` covers
-    /// and `held` lacks was replaced.
+    /// `self` is a copy that is about to be merged into `held`, a replica's row. `known` has the writes that the
+    /// replica has seen, which can be more than the row's context shows, because reaping removes a row with its
+    /// context. So an entry that `known` covers and `held` lacks was replaced.
     pub(crate) fn drop_replaced_entries(&mut self, known: &CausalContext, held: &Self) -> bool {
         let own = self.as_document();
         let theirs = held.as_document();
@@ -200,7 +200,7 @@ impl<'a> MergeSide<'a> {
         attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments among the entries of earlier, expired documents under this key.
+    /// Rare: the fragments among the entries of earlier, expired documents under this key.
     ///
     /// A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Readers get
     /// only the last life, and the others have *ended*. But a renewal from another replica may yet make an ended life
@@ -246,8 +246,8 @@ impl<'a> MergeSide<'a> {
         merged: &[Entry<'_>],
     ) -> Vec<Entry<'a>> {
         let is_current = in_last_life(self.entries, merged);
-        // This closure widens the method of the same name: an object also counts as removed if the other side has no
-        // current field in it.
+        // Step 2. An object counts as removed if the other side has explicitly removed it (`self.is_removed`, where
+        // `|_| true` considers the entries of all lives), or has no current field in it.
         let is_removed = |path: &[u8]| {
             self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_current)
         };
@@ -258,13 +258,14 @@ impl<'a> MergeSide<'a> {
         }
         reached("dropped fragments");
 
-        // Rare: an object in `torn`, or within one, may still be whole, because two concurrent writes have created it
-        // and the other side has removed only one of them. Its direct members are not fragments.
+        // Rare: an object in `torn`, or within one, may still be whole. Two concurrent writes have then created it, and
+        // the other side has removed only what one of them wrote (`stays_whole` has an example).
         let mut whole = path::enclosing(partial.iter().map(|entry| entry.path));
         whole.retain(|object| self.stays_whole(object, partial, merged));
         let is_in_whole_object =
             |path: &[u8]| path::parent(path).is_some_and(|parent| whole.binary_search(&parent).is_ok());
 
+        // Step 3, which spares the direct members of such a whole object.
         let is_fragment = |entry: &Entry<'_>| is_within_any(entry.path, &torn) && !is_in_whole_object(entry.path);
         let mut fragments = Vec::from_iter(partial.iter().copied().filter(is_fragment));
 
@@ -319,8 +320,13 @@ impl<'a> MergeSide<'a> {
     /// Whether a JSON object survives whole. That takes two things: a write other than the partial PUTs has created it
     /// and survives the merge, and none of the plain values directly in it is lost.
     ///
-    /// For example, Ann creates `{"count":1,"price":3}` while Bob creates `{"price":4}`. A partial PUT follows, and a
-    /// replica that has seen only Bob's write deletes the document. Ann's object is still there with both members.
+    /// For example:
+    ///
+    /// 1. Ann creates `{"count":1,"price":3}`, and concurrently Bob creates `{"price":4}`.
+    /// 2. A partial PUT follows on this side.
+    /// 3. The other side has seen only Bob's write, and deletes the document.
+    ///
+    /// The merge removes Bob's entries. Ann's object is still there with both members, so the partial PUT stays too.
     fn stays_whole(self, object: &[u8], partial: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
         let is_made_by_another =
             |entry: &Entry<'_>| entry.kind == Kind::Object && !contains(partial, entry) && contains(merged, entry);
@@ -356,8 +362,8 @@ pub(super) fn entries_of_partial_puts<'a>(
     entries.iter().copied().filter(|entry| entry.is_replaceable() && puts.binary_search(&entry.dot).is_ok()).collect()
 }
 
-/// The objects that a write or a merge tears. Such an object encloses an entry of a `partial` PUT, is removed, and has
-/// a member in `before` that it lacks in `after`.
+/// The paths of the JSON objects that a write or a merge tears, given the entries `before` and `after` it. Such an
+/// object encloses an entry of a `partial` PUT, is removed, and loses a field.
 pub(super) fn torn_objects<'a>(
     partial: &[Entry<'a>],
     before: &[Entry<'_>],

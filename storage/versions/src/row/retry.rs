@@ -34,12 +34,19 @@
 //! | `check_attempt` | the horizon, and the order of a batch's operations (*lines*) | registers |
 //! | `replay` | the response to a recognised retry | eventual buckets |
 //!
-//! The write is a `Change`, and `WriteFacts` is what the node knows besides the row, such as the time. `change.attempt`
-//! describes the attempt:
+//! The write is a `Change`, and `WriteFacts` is what the node knows besides the row, such as the time.
 //!
-//! - `is_retry`: the client or a forwarding node has sent the request before. `is_client_retry`: the client has.
-//! - `since_us`: for a retry, the earliest time at which its *first* attempt can have begun.
-//! - `asked_us`: for a register, when the first node began the client's *present* request.
+//! # Two ways to be too late
+//!
+//! Either attempt of a request can be the one that arrives after the other's receipt is gone:
+//!
+//! | the late attempt | `attempt.is_retry` | the receipt would be no older than | checked by |
+//! |---|---|---|---|
+//! | a retry, as above | true | `attempt.since_us`, the start of the first attempt | `may_have_forgotten` |
+//! | a delayed first attempt (rare) | false | `attempt.asked_us`, its own start | `may_have_forgotten_retry` |
+//!
+//! `is_retry` means that the client or a forwarding node has sent the request before, and `is_client_retry` that the
+//! client has.
 
 mod content;
 mod progress;
@@ -59,14 +66,14 @@ use crate::{Attempt, BatchProgress, Change, Dot, Metadata, Object, Receipt, Rece
 #[derive(Debug)]
 pub(super) struct RequestHistory {
     pub(super) receipts: Receipts,
-    /// Whether the receipts after this write are certain to need nothing from those before it. A replica that has
-    /// exactly the old row can then skip merging the two lists. This is only an optimisation: false is always safe.
+    /// Whether merging the old row's receipts into the new ones would certainly change nothing. A replica that has
+    /// exactly the old row can then skip that merge. This is only an optimisation: false is always safe.
     pub(super) includes_old_receipts: bool,
     now_us: u64,
     /// Every replica has seen the receipts from before this time, as far as this node knows. They are *settled*.
     settled_us: u64,
-    /// The dot counter up to which this node may have forgotten its own writes, as a fallback does once it has
-    /// delivered them. 0 at a replica, and before cluster version 11.
+    /// Usually 0. A fallback removes its writes once it has delivered them, and then knows only those with a dot
+    /// counter above this. It is always 0 at a replica, and before cluster version 11.
     knows_after: u64,
 }
 
@@ -90,7 +97,8 @@ impl RequestHistory {
     /// Decodes the row's receipts, and forgets those that are due. `change` is the write that follows, if it is known.
     fn load(change: Option<&Change>, row: &Object, facts: &WriteFacts<'_>) -> Self {
         let now_us = facts.now_us;
-        // `stable` records what every replica has seen. `expired_us` is when that was found, by the slowest clock.
+        // `stable` records what every replica has seen. Despite its name, `expired_us` serves here as the time at which
+        // that was found, by the slowest member's clock.
         let settled_us = facts.stable.expired_us;
 
         // Before cluster version 8, a register listed its past writes in its version instead.
@@ -110,8 +118,8 @@ impl RequestHistory {
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // The next two lines only decide on the optimisation `includes_old_receipts`. It is off if both steps above
-        // have forgotten something, because a merge with the old row may then still change the receipts:
+        // The next two lines only decide on the optimisation `includes_old_receipts`. It is off in the rare case that
+        // both steps above have forgotten something, because a merge with the old row may then change the receipts:
         //
         // 1. `forget` drops the receipt of request 8 of a series.
         // 2. Nothing shows any more that request 7 is answered, so `forget_answered` keeps its receipt.
@@ -233,10 +241,10 @@ impl RequestHistory {
             BatchProgress::Beyond { oldest_us } => {
                 reached("overtaken lines");
 
-                // The line is refused either way, but `Overtaken` promises that it was never applied. That is certain
-                // only if the horizon is before the batch's first attempt. A client's retry says when that began.
-                // Otherwise it is assumed to be at most one retry window before `oldest_us`, the time of the batch's
-                // oldest receipt.
+                // The line is refused either way. `Overtaken` also promises that it was never applied, which is certain
+                // only if the row has forgotten nothing since the batch's first attempt. A client's retry says when
+                // that began. Otherwise it is assumed to be one retry window (60 s or 5 s) before `oldest_us`, the time
+                // of the batch's oldest receipt.
                 let since_us = if is_resent { since_us } else { oldest_us.saturating_sub(Receipt::window_us(id)) };
                 if self.receipts.may_lack_since(id, since_us) {
                     return Err(Refusal::OutcomeForgotten);
@@ -246,10 +254,10 @@ impl RequestHistory {
         }
     }
 
-    /// Whether a *retry* may be too late: an earlier attempt, made at `since_us` or later, may have left a receipt that
-    /// is gone. `may_have_forgotten_retry` asks the same for a delayed *first* attempt.
+    /// Whether the row may have forgotten a receipt of this request from `since_us` or later.
     ///
-    /// Usually the horizon decides: `may_lack_since` is true if it is at or after `since_us`.
+    /// Usually the row's *horizon* decides, the time up to which it has forgotten receipts. `may_lack_since` is true if
+    /// the horizon is at or after `since_us`.
     fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &WriteFacts<'_>) -> bool {
         if self.receipts.may_lack_since(id, since_us) {
             return true;
@@ -261,10 +269,11 @@ impl RequestHistory {
         // 2. The replicas reap the row, and its horizon goes with it.
         // 3. Ann retries, and `a` would be back.
         //
-        // A row is reaped only once its receipts are settled and their retry windows (60 s or 5 s) have passed. So all
-        // reaped receipts are from before `reapable_us`, which serves as a second horizon. For requests with an
-        // `Idempotency-Key` (`is_chosen_by_client`), the store tracks which receipts it has really removed, and can
-        // often give an earlier time. That lets more retries go ahead.
+        // A row is reaped only once every replica has seen its receipts (`settled_us`), and their retry windows (60 s
+        // or 5 s) have passed. So all reaped receipts are from before `reapable_us`, which serves as a second horizon.
+        //
+        // For requests with an `Idempotency-Key` (`is_chosen_by_client`), the store tracks which receipts it has really
+        // removed. That often gives an earlier time, which lets more retries go ahead.
         let window_start_us = self.now_us.saturating_sub(Receipt::window_us(id));
         let reapable_us = self.settled_us.min(window_start_us);
         let removed_until_us =
@@ -272,8 +281,8 @@ impl RequestHistory {
         since_us < removed_until_us
     }
 
-    /// Whether a retry may have overtaken this delayed first attempt, and been applied and forgotten since. This can
-    /// happen in a register:
+    /// Whether the row may have forgotten the receipt of a retry that has overtaken this delayed *first* attempt. This
+    /// is rare, and can happen in a register:
     ///
     /// 1. Ann's first attempt waits, because a transaction has locked the key.
     /// 2. She gives up, and retries through another node. The retry is applied.
@@ -288,13 +297,15 @@ impl RequestHistory {
             return false;
         }
 
-        // The receipt of such a retry would be later than `asked_us`, and marked as retried. That keeps it until every
-        // replica has seen it, however busy the key is. So it would still be here, unless one of these holds:
+        // The horizon alone would refuse too many first attempts, because on a busy key it advances quickly. But the
+        // receipt of a retry is kept until every replica has seen it, however busy the key is. Say this request began
+        // at 12:00:00. The receipt of its retry would be later, and can be gone in only two ways:
         //
-        // - `has_settled_since`: some retried receipt from after `asked_us` has become settled, so the row may have
-        //   forgotten it. `receipts.settled_us()` is stored in the row, and is the time of the last such receipt.
-        // - `is_beyond_window`: the row may have been reaped. That needs the retry window to be over, both now and as
-        //   of `self.settled_us`, the time up to which every replica has seen *all* receipts.
+        // - `has_settled_since`: the row may have dropped a retry's receipt from 12:00:00 or later. The row stores the
+        //   time of the last such receipt, as `receipts.settled_us()`.
+        // - `is_beyond_window`: the whole row may have been reaped. For that, the retry window must have ended at
+        //   12:01:00, and every replica must have seen all receipts up to a later time. That time is `self.settled_us`,
+        //   which comes from the partition and not from the row.
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
         if !has_settled_since && !is_beyond_window {
@@ -346,25 +357,26 @@ impl RequestHistory {
             self.receipts.inherit(&attempt.inherited, receipt.dot, self.now_us);
         }
 
-        // If the request is applied again here, its new version replaces that of the earlier attempt, and `supersede`
-        // says so in the earlier receipt. Otherwise a merge would conclude from the missing version that a client has
-        // replaced the request, and would remove the new version too.
+        // Rare: the request is applied a second time here, and the new version takes the place of the first.
+        // `supersede` notes that in the first receipt. Otherwise a merge would see a receipt whose version is missing,
+        // conclude that a client has replaced this request's value, and remove the new version too.
         self.receipts.supersede(id, receipt.dot);
         self.receipts.add(receipt);
     }
 
-    /// Computes [`Receipt::knows_after`] for the attempt with this dot. The result is 0, except at a fallback.
+    /// Computes [`Receipt::knows_after`]: the attempt with this dot knew its node's earlier attempts with counters
+    /// above the result. That is 0, meaning all of them, except at a fallback.
     ///
-    /// If one node applies a request twice, it normally means the second attempt to replace the first, and a merge
-    /// keeps only the second receipt. But a fallback forgets the writes that it has delivered:
+    /// A merge needs this when one node has applied a request twice. If the second attempt knew the first, it was meant
+    /// to replace it, and stays. If not, the two are *duplicates*, which go together when a client replaces either:
     ///
-    /// 1. It applies Ann's PUT of `a` under the counter 7, delivers it, and forgets its writes up to the counter 9.
+    /// 1. A fallback applies Ann's PUT of `a` under the counter 7, delivers it, and forgets its writes up to 9.
     /// 2. Bob replaces `a` with `b` at the replicas.
     /// 3. Ann's retry reaches the fallback, which applies it again. Its receipt gets `knows_after` = 9.
-    /// 4. 7 is not above 9, so a merge treats the two attempts as *duplicates*, made without knowing of each other. Bob
-    ///    has replaced one, so it removes the other too, and `b` stays.
+    /// 4. 7 is not above 9, so the attempts are duplicates. Bob has replaced the first, so a merge removes the second
+    ///    too, and `b` stays.
     ///
-    /// The two rules below lower the result if the fallback is known to have seen the earlier attempt.
+    /// The two rules below lower the result if the fallback did know the earlier attempt after all.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {
@@ -378,10 +390,9 @@ impl RequestHistory {
             }
         }
 
-        // A blind PUT that has missed a version on another replica is written a second time, and `first_round` is the
-        // dot of the first write. The coordinator supplies it, so it is known even if the fallback has delivered and
-        // forgotten that write. As a duplicate, the second write would be removed along with the first, which it has
-        // replaced.
+        // A blind PUT that has missed a version on another replica is written a second time, on purpose, and must not
+        // count as a duplicate of its first write. `first_round` is the dot of that write. If its counter is 7, the
+        // result is at most 6, even if the fallback has already delivered and forgotten it.
         if let Some(first_round) = change.findings.first_round
             && first_round.actor == dot.actor
         {
@@ -423,9 +434,9 @@ impl RequestHistory {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
-        // This is a recognised retry, so only the receipts change. In a document, undo the forgetting that `load` has
-        // done: if two replicas have applied an increment, only its receipts show that one attempt must not count. An
-        // edit copies that fact into the document before the receipts go, but this retry makes no edit.
+        // This is a recognised retry, so only the receipts change. A document takes back the old ones that `load` has
+        // dropped. They may be the only record that two replicas have applied one increment, which would then count
+        // twice. Only an edit may drop them, because it first copies that record into the document.
         if row.is_document() {
             self.receipts = row.receipts();
         }

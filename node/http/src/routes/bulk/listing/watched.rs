@@ -9,17 +9,18 @@
 //! 4. The node returns the pages of the listing, with the watch id 40.
 //! 5. The follower watches from 40, and gets `b`.
 //!
-//! The watch never reports `a`, so the pages must show it. They therefore normally read a majority of the replicas. If
-//! too few are up for that, the listing may still succeed, but with an id that *leads to a gap*: a watch from it begins
-//! with a `gap` event, which tells the follower to list again. There are two such cases:
+//! The watch never reports `a`, so the pages must show it. They therefore normally read a majority of the replicas.
 //!
-//! - The bucket has a change feed, and too few replicas are up to read the feed. The subscription is then
-//!   *provisional*: it does without the feed, and its own id leads to a gap. `needs_follower_quorum` decides whether
-//!   the pages may then do without a majority.
-//! - The bucket has no change feed, and the listing is of one group. Such a listing must be as available as a GET, so
-//!   it falls back from a majority to its own R. `force_gap_if_incomplete` then replaces the id.
+//! During an outage, a listing may succeed with fewer. It then returns an id that *leads to a gap*: a watch from it
+//! begins with a `gap` event, which tells the follower to list again. That happens in two cases:
 //!
-//! The caller has already raised R to a majority. It calls `prepare_watch`, reads the first page, and then calls
+//! - *The bucket has a change feed*, and too few replicas are up to read the feed. The subscription is then
+//!   *provisional*: it does without the feed, and its id leads to a gap by itself. The listing still fails without a
+//!   majority, unless the client has chosen the quorum itself (`needs_follower_quorum`).
+//! - *The bucket has no change feed*, and the listing is of one group. Such a listing must be as available as a GET, so
+//!   it tries a majority, and then settles for the request's own R. `force_gap_if_incomplete` then replaces the id.
+//!
+//! The caller first sets the quorum to a majority, then calls `prepare_watch`, reads the first page, and calls
 //! `force_gap_if_incomplete`.
 
 use rondo_coordinator::{ConsistencyLevel, ListVotes};
@@ -53,9 +54,10 @@ impl ListingRequest {
         let subscription = watch::subscribe(state, &self.bucket, group).await?;
 
         if self.needs_follower_quorum(&subscription, query, headers) {
-            // With a change feed, no later event would correct a stale page, or a value that is lost with its only
-            // replica. So `for_follower` asks for a strict majority, and makes reads wait for their repairs. In a
-            // bucket without a feed, it changes nothing.
+            // With a change feed, a follower reads each change once and keeps the result. No later event would correct
+            // a stale page, or a value that is lost with its only replica. So `for_follower` insists on a majority
+            // without fallbacks, and makes reads wait for their repairs. In a bucket without a feed, it changes
+            // nothing.
             self.options = self.options.for_follower(&state.service().bucket(&self.bucket));
         }
 
@@ -90,8 +92,9 @@ impl ListingRequest {
             return true;
         }
 
-        // This listing's id leads to a gap, but the client may watch from an older id that does not. So the listing
-        // still needs a majority, unless the client has chosen the quorum itself.
+        // This listing's id leads to a gap, so a watch from it is safe. But the client may ignore that id, and watch
+        // from an older one without a gap. So the listing still needs a majority, unless the client has chosen the
+        // quorum.
         let has_quorum_header = headers.r.is_some() || headers.quorum.is_some();
         let asks_for_quorum = has_quorum_header || query.has("r") || query.has("quorum");
         !asks_for_quorum
@@ -100,8 +103,8 @@ impl ListingRequest {
     /// Replaces the watch id with one that leads to a gap, if the first page may lack an earlier write. No watch from
     /// now on would report that write.
     ///
-    /// `preferred_r` is the majority that the first page tried before it could fall back to its own R. `votes` is the
-    /// quorum that it got: `acks` of `n` replicas, and `sloppy` if a fallback was among them.
+    /// `preferred_r` is the majority that the first page has tried first, or `None` if the listing accepts no less.
+    /// `votes` is the quorum that the page got: `acks` of `n` replicas, and `sloppy` if a fallback was among them.
     pub(super) fn force_gap_if_incomplete(
         &mut self,
         state: &HttpState,
@@ -110,7 +113,7 @@ impl ListingRequest {
     ) {
         let bucket = state.service().bucket(&self.bucket);
 
-        // Only the listing of a group has votes. Any other listing cannot fall back, so it has read a majority.
+        // Only the listing of a group has votes. Any other listing fails without a majority.
         let Some(votes) = votes else { return };
 
         // With a change feed, either the page has read a strict majority, or the subscription is provisional and its id
@@ -119,8 +122,8 @@ impl ListingRequest {
             return;
         }
 
-        // `options.r` is the R that the first page has used, so a difference means that it has fallen back.
-        // `preferred_r` is `None` if there was nothing to fall back from.
+        // `options.r` is the R that the first page has used in the end. If it differs, the page has missed the
+        // majority.
         let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
         // Such a page is still complete if R + W > N: one replica is enough with N = 3 and W = 3. `count` is `None` for
         // a W that is not a fixed number, such as `local-quorum`.

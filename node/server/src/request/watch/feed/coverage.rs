@@ -2,8 +2,8 @@
 //!
 //! Each replica records its changes on disk as *entries*, under *stamps* that are close to its wall clock. In one
 //! *round*, the feed's reader requests the next page of entries from each member, and then calls `Coverage::of`.
-//! Clients get an *id* with their events, a stamp after which they can resume. It may advance only if no write before
-//! it is missing, because a client that resumes would never get that write.
+//! Clients get a *resume id* with their events, a stamp after which they can continue later. It may advance only if no
+//! write before it is missing, because a client that resumes would never get that write.
 //!
 //! A write is on W replicas of its partition, so any N − W + 1 of them include one that has it. That many must *vouch*
 //! for their pages. A replica vouches if it responds, still has all the requested entries, and is *trusted*, which
@@ -15,7 +15,7 @@
 //!
 //! Too few replicas can have three consequences, from mild to severe:
 //!
-//! 1. `may_lack_writes`: the pages are used, but the id stays.
+//! 1. `may_lack_writes`: the pages are used, but the resume id does not advance.
 //! 2. `has_too_few_near`: the round fails, and the reader tries again.
 //! 3. `has_gap`: waiting cannot help, and clients are told that writes may be missing.
 //!
@@ -40,8 +40,10 @@ use super::super::Witnesses;
 /// The quorums with which the pages must overlap.
 pub(super) struct Quorums {
     /// The *near* members, on which this node's reads depend. Usually these are all members. If the bucket reads and
-    /// writes with `local-quorum`, they are those of this site. `near.has(node)` tells whether a node is near, and
-    /// `near.writes_min` is the fewest near replicas that an acknowledged write is on.
+    /// writes with `local-quorum`, they are those of this site. `near.has(node)` tells whether a node is near.
+    ///
+    /// `near.writes_min` is the fewest *near* replicas that an acknowledged write is on. It decides whether a round
+    /// fails, whereas the field `writes_min` below decides whether the resume id advances.
     pub(super) near: Witnesses,
     /// The fewest replicas that an acknowledged write is on, in whichever site it was made. This is the W in N − W + 1.
     pub(super) writes_min: usize,
@@ -58,9 +60,9 @@ pub(super) struct Coverage {
     /// Too few replicas vouch, counting all sites. The pages can be used, but the id must not advance, because a
     /// resuming client would then skip the writes that they lack.
     pub(super) may_lack_writes: bool,
-    /// A replica has not responded.
+    /// A replica has not responded. The resume id then lags (see `reported_upto`).
     pub(super) lacks_replica: bool,
-    /// The partitions whose copies are needed, sorted.
+    /// The partitions for which the reader must repeat the round and ask for the copies too, sorted.
     pub(super) copies: Vec<PartitionId>,
 }
 
@@ -142,9 +144,9 @@ impl Coverage {
             // There is a gap if too few replicas are left even when all absent ones return, since those may still have
             // their entries.
             coverage.has_gap |= replicas.len() - counts.lost_entries < needed;
-            // Besides `needed` that vouch, a majority must be trusted. That matters only for a high W. With N=3 and
-            // W=3, one replica has every acknowledged write. But a write that has failed can still be on the other two,
-            // where reads find it, so it must be reported.
+            // `needed` replicas must vouch, and besides, a majority must be trusted. The second rule matters only for a
+            // high W. With N=3 and W=3, `needed` is 1, because A alone has every acknowledged write. But a write that
+            // has failed can be on B and C only. Reads find it there, so it must be reported too.
             coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
             coverage.lacks_replica |= counts.responded < replicas.len();
 
@@ -158,9 +160,10 @@ impl Coverage {
             if skips_copies {
                 continue;
             }
-            // The copies can be skipped only if the replicas that vouch without them overlap with each write quorum,
-            // and also with each majority. With N=3 that takes two for W=2, and also for W=3. Otherwise a write could
-            // be on a majority, while the replicas that were read have it only as a copy, which their pages leave out.
+            // Rare: a replica was refilled, and its page leaves out those rows, the *copies*. Say a write is on A and
+            // B, A is absent, and B has it only as a copy. Neither B's page nor C's has the write. So the copies are
+            // read, unless the replicas without any overlap with each write quorum and with each majority. With N=3
+            // that takes two such replicas, for W=2 and also for W=3.
             let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
             let needs_copies = counts.vouching_without_copies < needed_without_copies;
             if needs_copies && pages.values().any(|page| has_copies(page, partition)) {
@@ -171,9 +174,10 @@ impl Coverage {
         coverage
     }
 
-    /// The stamp up to which everything is reported, if the members that responded have been read up to `read_upto`.
-    /// `write_span_us` is how far apart the stamps of one acknowledged write can be on its replicas. The result is 0 if
-    /// the id must not advance.
+    /// The new resume id: the stamp up to which everything is reported. The result is 0 if the id must not advance.
+    ///
+    /// The members that responded have been read up to `read_upto`. `write_span_us` is how far apart the stamps of one
+    /// acknowledged write can be on its replicas.
     pub(super) fn reported_upto(&self, read_upto: u64, write_span_us: u64) -> u64 {
         if self.may_lack_writes {
             return 0;
