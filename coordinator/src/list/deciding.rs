@@ -70,9 +70,10 @@ impl List {
             // No stream has another row up to `decidable`, so there is no further key before it.
             self.mark_decided(decidable);
 
-            // With a delimiter, the keys `x/1` and `x/2` are shown as one *folder* `x/`. A replica sends only `x/1`,
-            // and votes no further until the folder is decided. If `mark_decided` has just passed such a folder, the
-            // replica's later rows count, so `decidable` can be greater than before.
+            // With a delimiter, the keys `x/1` and `x/2` are shown as one *folder* `x/`. A replica sends `x/1`, skips
+            // `x/2`, and goes on with `y`. It does not vote on `y` yet: `x/1` may turn out to be deleted, and the rest
+            // of the folder is then needed. If `mark_decided` has just passed the folder, `y` counts, so `decidable`
+            // can be greater than before.
             decidable = self.decidable();
             if decidable <= self.decided {
                 return;
@@ -82,10 +83,11 @@ impl List {
 
     /// Whether the answer has no room for further keys.
     pub(super) fn is_full(&self) -> bool {
-        // A plain listing is full once `add_key` has had no room for a key.
+        // A plain listing is full once `add_key` has had no room for a key, which sets `has_surplus`.
         let Some(ranking) = &self.ranking else { return self.has_surplus };
         // `ranking.through()` is the point up to which no hit can be missing, and `ranking.reached()` is the number of
-        // hits before it. Hits whose true position is beyond that point have to wait.
+        // hits before it. Hits whose true position is beyond that point have to wait. As in a plain listing, the answer
+        // is full only once there is one more than fits.
         if ranking.reached() > self.request.limit {
             return true;
         }
@@ -95,15 +97,16 @@ impl List {
         self.envelopes_bytes >= ENVELOPES_BYTES_MAX && *ranking.through() > self.request.beginning()
     }
 
-    /// Takes a query back to its beginning if this stream has nominated a new key at a position that is already
-    /// decided.
+    /// Rare: takes a query back to its beginning if this stream has *nominated* a new key (sent an index entry for it)
+    /// at a position that is already decided.
     ///
-    /// A plain listing never goes back, because a key has the same position at every replica. In a query, each replica
-    /// that votes must have been heard from the beginning, or a key could be missed:
+    /// A plain listing never goes back, because a key has the same position at every replica. In a query, a replica
+    /// that joins late reports from the beginning, and its early entries must still count:
     ///
     /// 1. n1 has Ann's score of 20, n2 has an unfinished write of 80, and n3 lacks the key.
     /// 2. In a query by descending score, n1 and n3 report the scores down to 50, and then n1 fails.
-    /// 3. If n2 joined at 50, it would skip its entry at 80, and no replica would nominate Ann.
+    /// 3. n2 takes its place, and nominates Ann at 80. n1 never got as far as her 20, and n3 has no entry for her. So
+    ///    if n2's entry were ignored as already decided, the query would miss her.
     pub(super) fn go_back_for(&mut self, stream: usize) {
         if mutant("ignores late nominations") {
             return;
@@ -119,7 +122,7 @@ impl List {
         }
     }
 
-    /// The first position that is still buffered in any stream.
+    /// The first position that is still buffered in any stream. A stream's `head` is its first such position.
     fn next_position(&self) -> Option<String> {
         let heads = self.streams.iter().filter_map(ReplicaStream::head);
         heads.min_by(|one, other| self.request.selection.order.compare(one, other)).map(str::to_owned)
@@ -181,7 +184,9 @@ impl List {
         if is_agreed && has_quorum { Some(envelope.clone()) } else { None }
     }
 
-    /// Evaluates a key that the index has nominated at this position, and adds it to the ranking.
+    /// Merges the rows of a key that has an index entry at `nominated_at`, and checks whether it matches the query.
+    /// Despite the function's name, the key may be no hit. The ranking records it either way, so that it is evaluated
+    /// only once.
     fn add_hit(&mut self, nominated_at: &str, rows: ReplicaRows, envelope: Option<Bytes>) {
         let Some(search) = &self.request.selection.search else { return };
         let Some(ranking) = &mut self.ranking else { return };
@@ -333,8 +338,9 @@ impl List {
         let mut has_replica_vote = vec![false; tallies.len()];
         let mut sections_left = tallies.iter().flatten().count();
 
-        // A stream votes up to the end of its last page. An undecided folder stops it earlier, and with unclear keys it
-        // votes no further than `decided`.
+        // `votes_through` is usually the end of the stream's last page. It is earlier if the replica has skipped part
+        // of a folder that is not decided yet. While the replica is being asked for keys by name, it is at most
+        // `decided`.
         let alive = self.streams.iter().filter(|stream| stream.is_alive());
         let mut furthest_first: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
         furthest_first.sort_by(|(one, _), (other, _)| other.cmp(one));

@@ -37,10 +37,11 @@ use crate::quorum::Decision;
 impl Register {
     /// Handles the store's result. Unless a majority already has the version, it goes to all replicas.
     pub(super) fn on_proposed(&mut self, proposed: LeaderResponse, now: Now, actions: &mut RegisterActions) {
+        // `durable` is this node's disk's report on the version, if that has arrived before the store's result.
         let RegisterPhase::Leading(LeaderPhase::Proposing { durable }) = self.phase else { return };
-        // This lists the replicas that refuse the version for lack of disk space.
+        // The replies to this version will add the replicas that refuse it for lack of disk space.
         self.full_replicas.clear();
-        // If the request needs an election later, it must get a round above `tried_in`.
+        // Should this try fail, the next one must use a higher round than `tried_in`.
         self.tried_in = self.tried_in.max(proposed.round);
 
         // A majority is already known to have this version.
@@ -50,7 +51,7 @@ impl Register {
         }
 
         // `object` is the encoded version. It is `None` only if the key was never written, which leaves nothing to
-        // accept.
+        // accept. `self.fail` gives up this try of the request, whereas `quorum.fail` below only records one vote.
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
         self.note_own_attempt(&proposed.outcome);
 
@@ -78,8 +79,8 @@ impl Register {
             None => quorum.ask(self.plan.this),
         }
 
-        // A full disk keeps some space for requests that only complete an earlier write: a read, which may have to
-        // write the latest version again, or the commit or abort of a transaction's intent.
+        // A full disk keeps some space, its *reserve*, for requests that only complete an earlier write: a read, which
+        // may have to write the latest version again, or the commit or abort of a transaction's intent.
         let may_use_reserve = self.may_use_reserve();
         let accepting = LeaderPhase::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
         // The phase is set directly. `Register::enter` would discard the events that are still outstanding, among them
@@ -90,9 +91,9 @@ impl Register {
 
     /// If the store has carried out the request, notes that the write may take effect from now on (L4).
     fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
-        // If another leader has to repeat the request, it must not apply it twice (L3). So it checks whether any
-        // version above `counter_before` came from this request. If this attempt has made version 8, that counter must
-        // be 7 or less.
+        // If another leader has to repeat the request, it must not apply it twice (L3). Say this attempt has made
+        // version 8 of the key. Then `counter_before` is 7, and the next leader checks whether any version above 7 came
+        // from this request. A lower number is safe too.
         //
         // Storing (`Laid`) or removing a transaction's intent reports no dot. There, `request.reached` serves: a
         // counter that the key had when the request began. Any other outcome has written nothing.
@@ -106,7 +107,8 @@ impl Register {
             _ => return,
         };
 
-        // From now on, a failure of the write is reported as "outcome unknown", and not as "not applied".
+        // This keeps the counter for the next leader. From now on, a failure of the write is reported as "outcome
+        // unknown", and not as "not applied".
         self.note_attempt(counter_before);
         self.has_proposed = true;
     }
@@ -213,7 +215,8 @@ impl Register {
             // The replicas with full disks would complete the majority, and none has reported a higher round.
             Decision::Impossible if self.lacks_only_space() => self.use_reserve_or_fail(now, actions),
             // Too many replicas have refused or failed, perhaps because another node has taken over. `elect_or_pause`
-            // usually starts an election for a round above `outvoted_by`, so raising that rules out the failed round.
+            // usually starts an election for a round above `outvoted_by`. That is raised to the failed round even if no
+            // replica has outvoted it, so that the round is not used again.
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(proposed.round);
                 self.elect_or_pause(now, actions);

@@ -58,7 +58,8 @@ use crate::versions::row::{self, BaseRow, MergeSender};
 use crate::versions::{ConcurrentDots, Object};
 use merged_object::{MergeEffect, MergedObject, OldRow};
 
-/// Where a merged envelope comes from, and what follows from that.
+/// Where a merged envelope comes from, and what follows from that. Every merge has one. It is not to be confused with
+/// `MergeSender::Source`, which stands only for the replica from which this node copies a partition.
 #[derive(Clone, Copy)]
 pub(super) struct MergeSource {
     pub(super) sender: MergeSender,
@@ -87,9 +88,10 @@ impl Store {
     ///
     /// - `planned` is the epoch of the topology with which the coordinator chose the replicas.
     /// - `mode` says whether the call may wait for the disk.
-    /// - `claim` is called once the merge has passed its checks, with the dots of the stored values that are
-    ///   [concurrent](Object::unseen_by_write) with the envelope. It returns the callback that gets the result of the
-    ///   write. If the caller has given up in the meantime, it returns `None`, and the envelope is not stored.
+    /// - `claim` lets the caller commit itself to the write. It is called once the merge has passed its checks, with
+    ///   the dots of the stored values that are [concurrent](Object::unseen_by_write) with the envelope. It returns the
+    ///   callback that gets the result of the write. If the caller has given up in the meantime, it returns `None`, and
+    ///   the envelope is not stored.
     pub fn merge(
         &self,
         key: &Key,
@@ -215,16 +217,16 @@ impl StoreCore {
         let mut object = Object::decode(incoming)?;
         let has_dropped_values = object.drop_expired(self.dropped_until_us());
 
-        // `needed` is `Everything` for an object with a value, and `Deletes` for a tombstone, which a fuller disk
-        // allows.
+        // As a disk fills, it allows `Everything`, then only `Deletes`, and then `Nothing`. `needed` is the level that
+        // it must still be at: normally `Everything` for an object with a value, and `Deletes` for a tombstone.
         let needed = source.space.needed_for(&object);
         let (access, state) = self.admit_merge(key, &object, source.sender, needed, planned, mode)?;
         // A call that must not block is refused if it would have to parse much JSON. The caller repeats it on a disk
         // thread.
         self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
 
-        // `access` holds the key's lock, and its `gate` has the bucket's current settings. `has_ended` is true for an
-        // object from before the bucket last changed its mode. Such an object must not change the row (S10).
+        // `access` holds the key's lock, and its `gate` has the bucket's current settings. Rarely, the incoming object
+        // is from before the bucket last changed its mode (`has_ended`). Such an object must not change the row (S10).
         if access.gate.has_ended(&object) {
             // Its receipts are noted, so that retries are still recognised, and its values are set aside for an
             // operator, as a *late write*.
@@ -270,8 +272,8 @@ impl StoreCore {
         };
 
         // Repairs and partition copies have a budget of disk space. `take` charges the row to it, and fails if it is
-        // used up. This must come before the `Undecided` below. After that error the register's leader sends the
-        // version like a client's write, which would bypass the budget.
+        // used up. This check must come before the next one. After an `Undecided`, the register's leader sends the
+        // version again like a client's write, which is not charged to the budget.
         let needs_copy_room = matches!(source.space, UsableSpace::Copies) && merged.takes_room(needed);
         if needs_copy_room && !self.writes.guard.copies.take(merged.object.len()) {
             return Err(StoreError::LowDisk);
@@ -284,9 +286,9 @@ impl StoreCore {
 
         let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
         if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
-            // The merge has changed nothing, so try to acknowledge without a write. But a partition copy stores rows
-            // without the commit log, and syncs them at its end. While there are such rows, the stored row may be one
-            // of them, so any other sender's acknowledgement needs an fsync.
+            // The merge has changed nothing, so try to acknowledge without a write. Rarely, a partition copy has stored
+            // rows without the commit log, and has yet to sync them. The stored row may be one of those, and so only in
+            // memory. Any sender but that copy is then acknowledged only if the row is known to be on disk.
             let may_be_a_copy = sender != MergeSender::Source && self.writes.sync_progress.has_unsynced_copies();
             let required = if may_be_a_copy { Durability::Fsync } else { durability };
 
@@ -332,9 +334,9 @@ impl StoreCore {
         // mode.
         let (access, state) = self.admit_for(key, writer, Some(incoming.generation), old_values, planned, mode)?;
 
-        // The engine checks the space again, by `access.room`. If that is left unset, the write may use the reserve.
-        // The outcome of a transaction keeps that right, or its key would stay unreadable. Any other write is held to
-        // `needed`.
+        // The engine checks the space again when it gets the write, by the level in `access.room`. An ordinary write
+        // sets that to `needed`. One that resolves an intent leaves it unset, which lets it use the reserve, or its key
+        // would stay unreadable.
         if !resolves_intent(&state, incoming) {
             if register_lacks_room {
                 return Err(StoreError::LowDisk);
@@ -439,14 +441,15 @@ impl StoreCore {
                 return Err(done);
             }
 
-            // Attach `done` to the queued write. That fails if the write has finished in the meantime.
+            // Attach `done` to the queued write. (`stripe` is the key's lock, with its queued writes.) That fails if
+            // the write has finished in the meantime.
             match access.stripe.join(queued_write.id, done) {
                 Ok(()) => return Ok(MergeOutcome::Pending),
                 Err(not_called) => done = not_called,
             }
 
-            // The write has just left the queue. The engine's `generation` counts its failed writes (E6). If the count
-            // has changed since the key was locked, this write may be among them.
+            // The write has just left the queue. The engine's `generation`, unrelated to a bucket's, counts its failed
+            // writes (E6). If the count has changed since the key was locked, this write may be among them.
             if self.engine.generation() != access.session.generation {
                 return Err(done);
             }

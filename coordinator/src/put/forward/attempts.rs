@@ -1,8 +1,8 @@
 //! Decides for a forwarded write which node is asked next, and when the client is answered. Each event leads to one
 //! [`ForwardDecision`], which `forward.rs` carries out.
 //!
-//! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse. Its *turn*
-//! lasts until its reply or the end of that time, and only then is the next *candidate* asked. For example:
+//! An *attempt* asks one node to coordinate the write. The node must begin within a time limit, say 400 ms, or refuse.
+//! Its *turn* lasts until its reply or the end of that time, and only then is the next *candidate* asked. For example:
 //!
 //! 1. This node asks replica A. Usually A succeeds, and that is all. Here it stays silent, and may have written.
 //! 2. It asks B under the same write id, and *marks* that attempt as a retry. The replicas count both as one write.
@@ -38,7 +38,7 @@ pub(super) struct ForwardContext<'a> {
     pub(super) fallbacks: &'a [NodeId],
     /// Whether two nodes may both carry out the write. False for an increment without an `Idempotency-Key`.
     pub(super) is_repeatable: bool,
-    /// Whether only later attempts are marked as retries. False if the request is a retry already, or none is marked.
+    /// True if the first attempt lacks the mark of a retry, and later ones have it. False if all or none have it.
     pub(super) is_first_unmarked: bool,
     /// Whether a further attempt can finish a blind write that had no time left for its *second round*. In that round,
     /// the coordinator writes again, to replace versions that only other replicas have reported.
@@ -46,7 +46,7 @@ pub(super) struct ForwardContext<'a> {
     /// Whether the write is one of very many that a batch runs at once. A replica may refuse it to save memory.
     pub(super) is_extra: bool,
     pub(super) deadline: Now,
-    /// Until this time the client is certain to be waiting. A write that began later could replace its next one.
+    /// Until this time the client is certain to be waiting. An attempt that began later could undo its next write.
     pub(super) exclusive_until: Now,
     pub(super) now: Now,
 }
@@ -80,12 +80,12 @@ pub(super) struct ForwardAttempt {
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// Has the `candidates` (the *last* is asked next), all nodes that were `asked`, and in `waiting` those that have
-    /// not replied. `next_ask_at` is the end of the turn or of a pause. `wait_until` sets it, but never shortens a
-    /// turn.
+    /// Keeps the turns. `candidates` is a stack, so a node that is pushed is asked next. `asked` has all nodes that
+    /// were asked, and `waiting` those that have not replied, even if their turn is over. `next_ask_at` is the end of
+    /// the turn or of a pause. `wait_until` sets it, but never shortens a turn.
     pub(super) nodes: Forwarder,
-    /// Nodes that got the request too late, or before they knew that they are replicas. They get a second turn after
-    /// the other candidates (`give_second_turns`), unlike a node that `nodes.ask_again` makes the very next one.
+    /// Nodes that got the request too late, or before they knew that they are replicas. They get a *second turn* after
+    /// the other candidates. This list is unrelated to `nodes.ask_again`, which repeats an attempt at once.
     to_ask_again: NodeList,
     /// Nodes whose *probe* has ended without a reply. That is a read by which a slow sloppy write tests a candidate.
     pub(super) unreachable: NodeList,
@@ -164,7 +164,7 @@ impl Forwarding {
             self.nodes.wait_until(context.now + slack);
         }
 
-        // If the turn is over, `advance` also notes that its node can no longer begin.
+        // True from `next_ask_at` on. As a side effect, `nodes.may_begin()` then becomes false.
         let is_turn_over = self.nodes.advance(context.now);
         if self.written.is_some() {
             return self.succeed();
@@ -208,8 +208,8 @@ impl Forwarding {
 
         match ForwardReport::of(result, context.plan.epoch) {
             ForwardReport::Written(mut answer) => {
-                // `is_replayed` tells the client that an earlier request of its own had already made the write. After
-                // other attempts by this node, the replica may have found one of those instead.
+                // `is_replayed` tells the client that an earlier request of its own had already made the write. Clear
+                // it if the replica may only have found another attempt by this node.
                 if self.written.is_some() || self.outcome() != Outcome::NotApplied {
                     answer.is_replayed = false;
                 }
@@ -229,7 +229,7 @@ impl Forwarding {
                     // A first attempt can be *brief*: it has very little time, so that a hung node is left early. It
                     // may have failed only for that reason, so `requeue_if_brief` makes its node the next candidate.
                     Failure::Unavailable { .. } if self.nodes.requeue_if_brief(from) => {}
-                    // It has W votes, so only its second round (see `retry_completes`) is missing. Ask it again (C22).
+                    // A blind write has W votes, and has only to replace versions at other replicas. Ask again (C22).
                     Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
                         self.nodes.candidates.push(from);
                     }
@@ -279,7 +279,7 @@ impl Forwarding {
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
 
         // If the node has lacked time, `ask_again` makes it the next candidate in two cases: it was a first attempt
-        // with very little time, or all nodes must send the key's conditional writes there and its turn is not over.
+        // with very little time, or the node is the key's evaluator and its turn is not over.
         if let Some(setback) = reason.lack_of_time() {
             let is_asked_again = self.nodes.ask_again(from, setback, context.now);
             if is_asked_again {
@@ -319,7 +319,7 @@ impl Forwarding {
             return ForwardDecision::Wait;
         }
 
-        // Only `to_ask_again` is left. If the request came too late everywhere, a delay is the likely cause, so pause.
+        // Only second turns are left, which `on_wake` gives. Pause first, because a delay has likely hit all nodes.
         if self.may_ask_again(context) {
             self.nodes.wait_until(context.now + context.timers.retry_pause());
             return ForwardDecision::WakeAt(self.nodes.next_ask_at);
@@ -381,8 +381,8 @@ impl Forwarding {
     pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         let this = context.plan.this;
 
-        // If this node now coordinated as a fallback, it would use no replica, and could fail although they are alive
-        // and only got the request too late. So those that were asked only once get their second turn first.
+        // Rare: this node is next, as a fallback. It would use no replica, and could fail although they are alive and
+        // only got the request too late. So those that were asked only once get their second turn first.
         let is_this_next = self.nodes.candidates.last() == Some(&this);
         if is_this_next {
             let times_asked = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count();
@@ -407,7 +407,7 @@ impl Forwarding {
 
     fn ask(&mut self, to: NodeId, context: &ForwardContext<'_>) -> ForwardDecision {
         let is_first = self.outcome() == Outcome::NotApplied;
-        // `may_try_once_more` has ensured this: for a write that is not repeatable, only one node may begin.
+        // If the write is not repeatable, `may_try_once_more` allows an attempt only while no node can have begun it.
         assert!(is_first || context.is_repeatable, "C1: two replicas get a write only if their attempts count as one");
         if is_first && context.is_first_unmarked {
             self.unmarked = UnmarkedAttempt::Asked(to);
@@ -436,7 +436,7 @@ impl Forwarding {
         self.nodes.candidates.pop()
     }
 
-    /// Whether the node has answered its probe, or was not probed.
+    /// Whether the node has answered its probe (a read that tests whether it is up), or was not probed.
     fn seems_reachable(&self, node: NodeId, context: &ForwardContext<'_>) -> bool {
         !context.steps.awaits(node, ReplicaTask::Probe) && !self.unreachable.contains(&node)
     }
@@ -454,7 +454,7 @@ impl Forwarding {
         usable.count() >= context.plan.quorum.required().into()
     }
 
-    /// When there is something to do without a further reply.
+    /// When to wake up if no reply comes: after the turn if the write can then go on or give up, else at the deadline.
     fn wake_at(&self, context: &ForwardContext<'_>) -> Now {
         let may_ask = self.may_ask_next(context) || self.may_ask_again(context);
         if may_ask || self.may_give_up() { self.nodes.next_ask_at } else { context.deadline }

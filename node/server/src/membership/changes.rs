@@ -129,8 +129,12 @@ impl Member {
 
     /// Reports to the driver, or proposes the next topology if this node is the driver. Must be called often.
     ///
-    /// It also does three other periodic jobs: it updates the time that the members agree on, requests a layout with as
-    /// many replicas as the buckets need, and checks whether this node's disk is an old copy.
+    /// The main path runs from `build_report` to `send_report_if_due`, or on the driver to `collect_facts` and
+    /// `propose_if_due`. Three unrelated jobs share its timer:
+    ///
+    /// - `agree_on_time` updates the time that the members agree on.
+    /// - `fit_layout_to` requests a layout with as many replicas as the buckets need.
+    /// - `assess_disk` checks whether this node's disk is an *old copy*, such as a restored snapshot.
     pub(super) fn tick_changes(&mut self, now: Duration) {
         if !self.chain.is_step_due(now) {
             return;
@@ -141,7 +145,8 @@ impl Member {
         let down = self.down_members(&topology);
         // The members that are `out_of_reach` have not connected to this node since it started.
         let is_reached_by_all = self.out_of_reach().all(|node| down.contains(&node));
-        // These two are for the check of the disk at the end, and have nothing to do with the reports to the driver.
+        // These two are only for `assess_disk`: the members that have told this node what they remember of its disk,
+        // and the disk's history of this node's starts.
         let reported_on_disk = self.members_that_reported_on_disk(&topology);
         let starts = self.task.store.peer_disks().starts();
         // The partitions of which this node has received a complete copy.
@@ -177,15 +182,14 @@ impl Member {
             self.send_report_if_due(driver, &topology, report, now);
         }
 
-        // A disk is an *old copy* if it was restored from a snapshot, and it may then have forgotten votes. The store
-        // finds that out from what the other members remember of it, and then changes `starts`, its history of this
-        // node's starts. `assess_disk` stops this node from voting, on the topology and on the catalogue, if `starts`
-        // has changed. It confirms the disk once enough members have told what they remember.
+        // An old copy of the disk may lack this node's votes. If the other members' memories reveal one, the store
+        // changes `starts`, and `assess_disk` then stops this node from voting on the topology and the catalogue.
+        // Usually nothing is revealed, and it confirms the disk once enough members have told what they remember.
         let catalogue = self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine);
         self.chain.assess_disk(starts, reported_on_disk, catalogue);
-        // On the driver, this proposes the next topology. The other nodes call it too, with facts that have only
-        // `down`. A voter with an old disk may vote again only after a new decision, and any node may have to propose
-        // one.
+        // On the driver, this proposes the next topology. On another node, the facts have only `down`, and this usually
+        // does nothing. But a node that abstains because of its disk may vote again only after a new decision, so it
+        // proposes an unchanged topology.
         self.chain.propose_if_due(&facts, now);
     }
 
@@ -220,6 +224,7 @@ impl Member {
             return;
         }
 
+        // Nothing is sent while the cluster is at rest. An unchanged report is repeated only once a second.
         let driver_needs_report = topology.is_changing() || !report.requested.is_empty() || report.abstains;
         if driver_needs_report && self.chain.reports.mark_sent_if_due(driver, &report, now) {
             self.call_member(driver, Message::Report(Box::new(report)));
@@ -247,8 +252,8 @@ impl Member {
         facts.factors_in_force = self.task.buckets.in_force();
 
         // A leaving member must stay in the topology until it is no longer a voter of the catalogue, whose voters
-        // follow those of the topology with a delay. A member is dropped only once the facts say that it has installed
-        // the topology, so the driver holds it back by leaving that fact out.
+        // follow those of the topology with a delay. The driver releases a leaving member only once that member is in
+        // `facts.installed`, so removing it from there delays its release.
         if let Some(catalogue) = &self.catalogue {
             for voter in catalogue.machine.state().known.voters() {
                 if topology.member(*voter).is_some_and(|member| member.role == Role::Leaving) {
@@ -277,8 +282,8 @@ impl Member {
         // cannot tell which of the changes that operator asked for, so it names none.
         let old_epoch = before.epoch();
         let new_epoch = topology.epoch();
-        // An epoch also counts the cluster's recoveries (`rondo recover`). If that count has risen, the changes are
-        // attributed to the last requester too.
+        // No decision was skipped if the new epoch directly follows the old one. A recovery (`rondo recover`) raises a
+        // separate count in the epoch, and is treated as the next decision too.
         let is_next = old_epoch.next_version() == Some(new_epoch) || old_epoch.recovery() < new_epoch.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
 

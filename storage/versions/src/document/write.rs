@@ -59,6 +59,14 @@ impl Object {
     /// `footing` is what the writing node can assume about the other replicas. `footing.is_exact` is true from cluster
     /// version 8 on. A write whose context is too vague for a correct merge is then refused, instead of being applied
     /// by a best guess.
+    ///
+    /// The body handles three contexts:
+    ///
+    /// ```text
+    /// author.seen        what the client had read, or `None` if it has sent no context
+    /// self.context       all writes that this replica knows of the key
+    /// response_context   what the client gets back
+    /// ```
     pub fn edit_on(
         &mut self,
         edit: &Edit,
@@ -90,8 +98,9 @@ impl Object {
         // write.
         let seen_with_write = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
 
-        // The object has all the author's writes above the counter `knows_after`, so its context can cover that range.
-        // That counter is 0, except on a fallback, which drops its writes once it has delivered them.
+        // The object has all writes that this storage instance has made to the key above the counter `knows_after`, so
+        // its context can cover the range from there to the new head. That counter is 0, except on a fallback, which
+        // drops its writes once it has delivered them.
         self.context.insert_range(author.knows_after, author.head);
         debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
 
@@ -139,6 +148,7 @@ impl Object {
         let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
+            // `torn` has the paths of the objects to keep.
             draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
@@ -147,8 +157,9 @@ impl Object {
         // 1. Bob removes an object at another replica, and Carol reads the document there.
         // 2. Her PUT arrives here before his removal. Its body lacks the object, so it removes the members she covers.
         // 3. Only the member that Ann's concurrent partial PUT has changed would be left.
-        // So the PUT is refused, from cluster version 8 on.
+        // So the PUT is refused. Before cluster version 8, `refuse_if_exact` returns `Ok`, and the PUT goes ahead.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
+        // The closure says which objects count as removed. Here all do: the missing writes may have removed any.
         if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse_if_exact()?;
         }
@@ -178,6 +189,7 @@ impl Object {
         let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
         let previous_fields = fields_dot(previous_head);
 
+        // The range begins just after this dot.
         let after = if seen.contains(previous_fields) { previous_fields } else { previous_head };
         // On a fallback, the range must not reach below `knows_after`, because it may have dropped its writes up to
         // there.
@@ -187,8 +199,8 @@ impl Object {
 
     /// The context for the response to the write with this dot. `seen` covers that write, and what its client had seen.
     ///
-    /// If the document has a change that the client has not seen, the result covers no more than `seen` (V6).
-    /// Otherwise:
+    /// Usually the client has missed no change, and gets the document's whole context. If it has missed one, the result
+    /// covers no more than `seen` (V6). It must not even cover what that change has replaced:
     ///
     /// 1. Bob replaces the price 3 with 4, and n3 misses that. Ann, who has seen neither, writes another field.
     /// 2. If her context covered the 3, her next PUT would remove it from n3.
@@ -199,6 +211,7 @@ impl Object {
         // A client that has seen one attempt of a request counts as having seen the others.
         let duplicates = duplicates::dots_of_seen_requests(&seen, &self.receipts());
 
+        // A `FieldRemoved` entry stands for a write that has removed a field, which is a change too.
         let is_change =
             |entry: &Entry<'_>| life.has(entry) && (entry.kind.is_field() || entry.kind == Kind::FieldRemoved);
         let is_unseen = |dot: &Dot| !seen.contains(*dot) && !duplicates.contains(*dot);
