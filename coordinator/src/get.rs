@@ -75,8 +75,7 @@ pub struct ReadRequest {
     /// enough.
     pub at_least: Option<CausalContext>,
     /// The part of `at_least` that not every replica is known to have seen. Only this part must be found in the
-    /// replies. The other writes may have been deleted and reaped since, so any replica's reply counts as covering
-    /// them.
+    /// replies, because the other writes may have been deleted and reaped since.
     pub unsettled: Option<Box<CausalContext>>,
     /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None` means that there is no
     /// limit.
@@ -154,7 +153,8 @@ impl Read {
         let timers = Timers::new(options, plan.reach());
 
         let has_fallbacks = !fallbacks.available().is_empty();
-        // A sloppy read turns to fallbacks after `forward_timeout`. After half that time, it asks all other replicas.
+        // If a sloppy read lacks votes after half of `forward_timeout`, it asks all other replicas. After all of it, it
+        // asks fallbacks. One timer serves both.
         let pass_over_at = if has_fallbacks { Some(now + timers.forward_timeout() / 2) } else { None };
 
         Self {
@@ -215,7 +215,8 @@ impl Read {
     /// Handles an event and returns the actions that follow.
     pub fn on_event(&mut self, event: Event, now: Now) -> Actions {
         let mut actions = Actions::new();
-        // `Wait` fetches no object that may already be on its way from another replica. `Hedge` fetches it anyway.
+        // For this event's fetches: `Wait` skips an object that another replica is sending anyway, and `Hedge` does
+        // not.
         let mut mode = FetchMode::Wait;
 
         match event {
@@ -419,7 +420,8 @@ impl Read {
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {
-                // A fallback without a hint must not take the place of a replica that may still reply with a value.
+                // A fallback without a hint does not vote while the read has found nothing, and a replica may still
+                // reply.
                 HeldCopy::Nothing if replica.is_fallback && self.must_wait_for_replicas() => {}
                 holds if self.merged.accounts_for(holds) => self.plan.quorum.ack(replica.node),
                 HeldCopy::Untrusted(_) | HeldCopy::Failed => self.plan.quorum.fail(replica.node),

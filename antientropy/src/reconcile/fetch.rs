@@ -19,7 +19,9 @@
 //! 3. But the other node's *stable context*, the writes that every replica has seen, covers x. A version that it has
 //!    seen and does not hold must have been replaced.
 //!
-//! Only such a round has the other node's stable contexts, in `stable`. It uses them to remove versions like x.
+//! Only such a round has the other node's stable contexts, in `stable`. `cover_replaced` uses them: it takes the other
+//! node's object, and adds the dots of versions like x to its context. A merge drops a version that the context covers
+//! but the object lacks, so merging the result removes x. The function returns `None` if there is no such version.
 
 use std::collections::BTreeSet;
 
@@ -45,8 +47,8 @@ impl Reconciliation {
         let asked: Vec<DifferingRow> = self.to_fetch.drain(..count).collect();
         let requests = asked.iter().map(|differing| self.value_request(differing, pair)).collect();
 
-        // Another round may be moving the same rows. `overlap` finds that out from each request's duration and rows,
-        // and from whether their merge changes anything. It then makes this round pause.
+        // Two rounds may be fetching the same rows, which wastes the link. `overlap` watches this round's requests and
+        // merges for signs of that, and then makes it pause.
         self.overlap.on_page_begun(pair.store.clock().now_us());
         self.stage = RepairStage::Fetching { asked };
         RepairAction::Ask(AntiEntropyRequest::Values(requests))
@@ -54,9 +56,9 @@ impl Reconciliation {
 
     /// The request for one row, which usually has the summary of the local object.
     fn value_request(&self, differing: &DifferingRow, pair: &ReplicaPair<'_>) -> ValueRequest {
-        // Given the other node's object, `cover_replaced` finds the local versions that this object lacks although the
-        // stable context covers them. The object is not known yet, so assume the worst: that it is empty. `None` means
-        // that even then there are no such versions, which is always so unless the round is a complete one.
+        // Could a local version turn out to be like x in the example at the top? The other node's object is not known
+        // yet, so assume the worst, that it is empty. The result is `None` if there is no such version even then, which
+        // is always so in an ordinary round.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
             // Only the other node's object can tell whether it still has the local versions. An empty summary makes it
@@ -93,9 +95,8 @@ impl Reconciliation {
         self.overdue.note_fetched(&rows, pair.store.clock().now_us());
         self.overlap.on_page_rows(&rows);
 
-        // Only a complete round has `stable`. Its merge must also remove the local versions that the other node has
-        // seen replaced. `cover_replaced` adds their dots to the context of the other node's object, and a merge drops
-        // a version that is covered but absent.
+        // In a complete round, extend each fetched object so that its merge also removes the local versions that the
+        // other node has seen replaced.
         if !self.stable.is_empty() {
             for (row, envelope) in &mut rows {
                 let Ok(theirs) = Object::decode(envelope) else { return RepairAction::Failed };
@@ -107,10 +108,10 @@ impl Reconciliation {
             }
         }
 
-        // A storage instance that no longer writes is *retired*, and each merge drops it from the object's context. So
-        // two rows with the same versions can differ: the other node has merged since, and this node has not. Nothing
-        // is fetched for such a row. Merging the local object with itself drops the instance here too, and makes the
-        // rows equal. `is_stored_here` says that there is a local object.
+        // Rare: two rows have the same versions, but different contexts. Each merge drops from the context the
+        // *retired* storage instances, those that no longer write. The other node may have done that already, and this
+        // node not. Nothing is fetched for such a row, so it would differ for ever. Merging the local object with
+        // itself drops the instances here too.
         for differing in &asked {
             if differing.is_stored_here
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)

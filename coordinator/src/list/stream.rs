@@ -71,13 +71,15 @@ pub(super) struct PendingPage {
 }
 
 impl PendingPage {
-    /// In a query: whether the replica may have forgotten keys that moved out of this page while the query ran (X7).
+    /// In a query: whether the replica may have forgotten keys that moved out of this page since `must_know_since`
+    /// (X7).
     pub(super) fn may_miss_moved_keys(&self, page: &ListPage, now: Now) -> bool {
         let Some(since) = self.must_know_since else { return false };
         let Some(departed) = &page.departed else { return false };
 
-        // `looked_back` is for how long before its read the replica remembers departures. If that is 3 s, and `now` is
-        // second 10, the replica knows at least those from second 7 on. Moves may be missing if `since` is earlier.
+        // Say the replica knows the departures of the 3 s before it read the page (`looked_back`), and `now` is second
+        // 10. It read the page no later than now, so it knows all from second 7 on. That is enough if `since` is 7 or
+        // later.
         departed.looked_back.saturating_add(since) < now
     }
 }
@@ -151,7 +153,8 @@ impl ReplicaStream {
             return true;
         }
 
-        // A hole is a skipped part of a folder. The stream may have to go back into it, so it does not read on yet.
+        // The next page is needed once all rows are taken, and no hole (the skipped rest of a folder) is left. The
+        // stream may have to go back into a hole, so it does not read on before that is decided.
         let is_used_up = self.head().is_none() && self.holes.is_empty();
         let has_more = self.reported != Position::End && !self.partitions.is_empty();
         is_used_up && has_more
@@ -165,18 +168,20 @@ impl ReplicaStream {
         }
     }
 
-    /// The position up to which the replica votes, if all keys up to `decided` are decided.
+    /// The position up to which the replica votes. `decided` is how far the listing has decided its keys.
     pub(super) fn votes_through<'a>(&'a self, decided: &'a Position) -> &'a Position {
         let known = match self.holes.front() {
             Some(first_hole) => &first_hole.begin,
             None => &self.reported,
         };
 
-        // While the replica is being asked for its tombstones of `unclear` keys, it votes on no undecided key.
+        // While the replica is being asked for its tombstones of `unclear` keys, its votes reach no further than
+        // `decided`, so they decide no new key.
         if self.unclear.is_empty() { known } else { decided.min(known) }
     }
 
-    /// Returns true if the replica votes on this key, but has sent no row for it and may have a tombstone.
+    /// Returns true if the key is *unclear* for this replica: its pages have passed the key without a row for it, and
+    /// it has not been asked for the key by name. It may then have a tombstone.
     pub(super) fn may_have_deleted(&self, key: &str, token: Token) -> bool {
         let is_voting = self.is_alive() && self.unclear.is_empty();
         let has_passed_key = self.partitions.covers(token) && self.reported.covers(key);

@@ -1,8 +1,9 @@
 //! Decides what the client is told after a line of a transaction was *refused*: its condition or its operation has
 //! failed.
 //!
-//! A transaction evaluates and locks its lowest key first, and only then the others, so one line can be refused before
-//! the other keys were asked. Reporting that refusal can be wrong in two ways:
+//! A transaction evaluates each line, and locks its key by storing an *intent* there. It does so for its lowest key
+//! first, and only then for the others. So one line can be refused before the other keys were asked. Reporting that
+//! refusal can be wrong in two ways:
 //!
 //! - The request is a retry, and an earlier attempt has committed (N8). Say a sale takes the last item, and the client
 //!   retries it: the stock check now fails, although the sale was made. So the keys that the transaction writes, the
@@ -62,12 +63,14 @@ impl Transaction {
             return self.remove_secondaries_and_answer(Err(refusal), moment);
         }
 
-        // True if the request cannot be a retry, or a written key has taken an intent and was sure to have no receipt.
+        // *New* means that no earlier attempt has committed. That is known if the request cannot be a retry, or if a
+        // written key, when it took its intent, was sure never to have had the request's receipt.
         let is_new = self.is_known_to_be_new();
         let trials = self.lines_to_try(&refusal);
         let witnesses = self.witnesses_to_ask(&refusal);
 
         if trials.is_empty() && witnesses.is_empty() {
+            // No key is left to ask. Unless the request is known to be new, its outcome is unknown (`forgotten`).
             let failure = if is_new { refusal } else { self.forgotten() };
             return self.remove_secondaries_and_answer(Err(failure), moment);
         }
@@ -98,8 +101,8 @@ impl Transaction {
             return Vec::new();
         }
 
-        // The key that has refused its line has no receipt, or it would have replied `Repeated`. But it has not said
-        // whether it may have forgotten one. So it is asked again only if no other key has shown the request to be new.
+        // The key that has refused its line has no receipt, or it would have replied `Repeated`. Asking it again could
+        // only show whether it may have forgotten one. So it is skipped if the request is already known to be new.
         let is_new = self.is_known_to_be_new();
         let can_skip = |entry: &Entry| is_new && Some(entry.line) == refusal.line;
         self.entries_where(|entry| entry.writes() && entry.intent.is_none() && !can_skip(entry))
@@ -129,6 +132,7 @@ impl Transaction {
         TransactionStep { calls, ..TransactionStep::default() }
     }
 
+    /// The call that evaluates a line without locking its key. It waits if another transaction has the key locked.
     fn trial_call(&self, entry: usize) -> RegisterCall {
         let Entry { key, operation, .. } = &self.entries[entry];
         let trial =
@@ -136,6 +140,7 @@ impl Transaction {
         RegisterCall { waits: true, ..RegisterCall::new(key, Operation::Prepare(Box::new(trial))) }
     }
 
+    /// Takes the replies to an inquiry, each with the index of its entry, and applies the table at the top.
     pub(super) fn on_inquired(&mut self, replies: Vec<(usize, Reply)>, inquiry: RefusalInquiry) -> TransactionStep {
         if any_reply_is(&replies, IntentAnswer::Repeated) {
             reached("refusals of transactions that had committed");

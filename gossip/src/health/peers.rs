@@ -109,8 +109,9 @@ impl Peers {
     ) -> Responsiveness {
         let is_stalled = self.is_stalled(sample, node, delay, probes);
 
-        // `previous_stall` is the last check that found the peer stalled. If it has answered since then, that stall has
-        // ended, and this is a new one during its recovery.
+        // Tell a second stall from one that goes on. Say the last check that found the peer stalled was at second 10
+        // (`previous_stall`). If the peer answered at second 11, that stall has ended, and this is a new one during its
+        // recovery.
         let mut stalls_again = false;
         if is_stalled {
             let previous_stall = self.stalled_at.insert(node, sample.now);
@@ -146,8 +147,9 @@ impl Peers {
             return true;
         }
 
-        // Step 1 of the header. The peer may only be busy with a long operation, so it first gets a probe, which it
-        // could answer at once. The probe is sent only if the wait is unusually long for the kind of request.
+        // Step 1: probe the peer, unless it has an unanswered probe already. It may only be busy with a long operation,
+        // and could then answer a probe at once. The probe is sent only if the wait is unusually long for the kind of
+        // request. (`WorkKind::Answer` is a probe that needs no disk.)
         let Some(probed_at) = probes.unanswered_since(node, WorkKind::Answer) else {
             if has_late_batch(sample, peer) {
                 probes.send(node, WorkKind::Answer);
@@ -155,9 +157,9 @@ impl Peers {
             return false;
         };
 
-        // Step 2: the peer's probe is unanswered. Only witnesses that were probed after the peer count. This rules out
-        // a pause of this process: the peer's answer would then be waiting in its socket, and would be read before a
-        // witness could answer a later probe.
+        // Step 2: probe the witnesses. Only probes that were sent after the peer's count. This rules out a pause of
+        // this process: the peer's answer would then be waiting in its socket, and would be read before a witness could
+        // answer a later probe.
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {
@@ -171,8 +173,8 @@ impl Peers {
             return false;
         }
 
-        // Step 3. If the other nodes are slow too, the peer gets more time. Their *pace* is the time that they
-        // currently take to answer.
+        // Step 3: the peer has stalled once the delay is over. It gets more time if the other nodes are slow too. Their
+        // *pace* is the time that they currently take to answer.
         let pace_of_others = sample.pace_of_others(node, WorkKind::Answer);
         silence >= delay.max(pace_of_others * SILENCE_PACES)
     }
@@ -192,7 +194,8 @@ impl Peers {
     }
 }
 
-/// For how long a peer has answered nothing, although a client was waiting for it.
+/// For how long a peer has answered nothing, although a client was waiting for it. If its last answer was 5 s ago, but
+/// the oldest open request is 20 ms old, this is 20 ms.
 fn silence(peer: &PeerSample, now: Duration) -> Duration {
     let since_last_answer = now.saturating_sub(peer.answered_at);
     peer.longest_wait(&Traffic::ALL).min(since_last_answer)
@@ -251,7 +254,7 @@ fn stuck_peers(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
     stuck
 }
 
-/// How long a request waits before it turns away from a stalled peer.
+/// The *failover delay*: how long a peer must be silent to count as stalled, and so how long a request waits for it.
 fn failover_delay(sample: &Sample, limits: Limits) -> Duration {
     // With several data centres, a forwarded write may wait for a far replica, which says nothing about the near peer.
     // So only the forwarded requests that stay in this data centre count.

@@ -16,8 +16,9 @@
 //! New       A B D   A B D
 //! ```
 //!
-//! A partition's *fence*, `since`, is the epoch that last changed who serves it, so each phase raises it. Replicas
-//! refuse the requests that were planned with an earlier topology.
+//! A member *installs* a topology when it puts it into force. A partition's *fence*, `since`, is the epoch in which its
+//! serving replicas last changed. A replica that has installed that epoch refuses the requests that were planned with
+//! an earlier one.
 //!
 //! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A leaving or lost member is
 //! *released*, which drops it from the topology, once it is no longer a replica. All other members are *normal*.
@@ -48,7 +49,8 @@ pub struct TopologyFacts {
     pub with_hints: BTreeSet<NodeId>,
     /// The copies of partitions that receivers have completed.
     pub complete: BTreeSet<PartitionCopied>,
-    /// The buckets that may need a resize. `before` is the N with which each was created, and `after` the requested N.
+    /// The buckets that may need a resize, by name. A *factor* is a bucket's N. In each `Replication`, `before` is the
+    /// N with which the bucket was created, and `after` the requested N.
     pub factors: BTreeMap<String, Replication>,
     /// The buckets in `factors` that were created with the [default N](super::FirstN::Default), and not with one of
     /// their own. Empty unless the default has ever changed.
@@ -88,9 +90,9 @@ impl TopologyFacts {
 /// A number of partitions for each receiver.
 type CountsByReceiver = BTreeMap<NodeId, usize>;
 
-/// For each partition that a receiver has in `Filled`, it may have this many in `Filling`. Partitions in `Filled` were
-/// copied a moment ago, so their number shows how fast the receiver is. Up to 8 of them give the usual limit of 32, 20
-/// give 80, and 32 or more give the maximum of 128.
+/// A fast receiver may copy more partitions at a time. Its partitions in `Filled` were copied a moment ago, so their
+/// number shows how fast it is. For each of them, it may have this many in `Filling`, within the limits below: 8 in
+/// `Filled` allow 32, 20 allow 80, and 32 allow the maximum of 128.
 const FILLING_PER_FILLED: usize = 4;
 
 impl Topology {
@@ -107,8 +109,8 @@ impl Topology {
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves, whose layout is balanced and spread over the zones.
     pub fn advance(&self, facts: &TopologyFacts) -> Option<Self> {
-        // There is nothing to do unless a change is requested, a move is under way or due, or the voters must change.
-        // The voters must change once the data has followed replica slots that were given to other regions.
+        // There is nothing to do unless a change is requested, a move is under way or due, or the voters must move.
+        // They must once the data has moved to other regions, because voters belong where the data is.
         let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
         if facts.changes.is_empty() && is_at_rest {
             return None;
@@ -142,7 +144,8 @@ impl Topology {
         if is_membership_changed || new.should_voters_move(&facts.down) {
             new.choose_voters(&facts.down);
         }
-        // `may_release` asks the old topology, `self`, because only that can have been installed by the member.
+        // A member is released only once it has installed a topology in which it is leaving. That cannot be `new`, so
+        // `may_release` asks the old one, `self`.
         new.release_members(|member| self.may_release(member, facts));
 
         if new == *self {
@@ -188,8 +191,8 @@ impl Topology {
                 _ => true,
             };
 
-            // No change may declare a majority of a partition's replicas lost. The first argument is for earlier
-            // requests that are not applied yet, and this loop leaves none.
+            // No change may declare a majority of a partition's replicas lost. `[]` says that no earlier change is
+            // pending: this loop has already applied or refused each of them.
             if is_possible_now && self.check_majorities([], change, &facts.factors_in_force).is_ok() {
                 // A refused change changes nothing.
                 _ = self.apply(change);
@@ -209,9 +212,10 @@ impl Topology {
     }
 
     fn try_end_filling(&mut self, partition: PartitionId, facts: &TopologyFacts) {
-        // The *essential* handovers leave out sources in *later* regions, whose slots come after those of the
-        // receiver's region. With the replica slots `eu=3 us=3`, a receiver in `eu` waits only for sources in `eu`. A
-        // bucket with N=3 has no replicas in `us`, so an outage there must not hold up its move.
+        // A handover is one receiver with its sources. With the replica slots `eu=3 us=3`, a bucket with N=3 is stored
+        // only in `eu`, so an outage in `us` must not hold up its move. A receiver in `eu` therefore waits only for the
+        // sources in `eu`. In general, the *essential* handovers leave out sources in *later* regions, those whose
+        // slots come after the receiver's region.
         let handovers = self.essential_handovers(partition);
 
         // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on

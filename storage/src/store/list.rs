@@ -124,7 +124,8 @@ impl ListPage {
         self.digest_with(|_| None)
     }
 
-    /// `unread_digest` returns the digest of a key's envelope, if that belongs in the page but was not read.
+    /// `list_digest` must get the same digest as for the full page, although it reads no large values. So for a row
+    /// that lacks its envelope for that reason, `unread_digest` supplies the envelope's digest.
     fn digest_with(&self, unread_digest: impl Fn(&str) -> Option<u64>) -> u64 {
         let hash_text = |text: &String| xxh3_64(text.as_bytes());
         let index_state = match self.index {
@@ -248,8 +249,8 @@ impl StoreCore {
         let mut page_bytes = 0;
 
         for (index, key) in range.keys.iter().enumerate() {
-            // The reader calls `upcoming` to learn which rows to prefetch. It gets `None` for the nominations, the
-            // filter for index entries, because these keys do not come from an index.
+            // The reader calls `upcoming` to learn which rows to prefetch. `None` turns off the filter for outdated
+            // index entries, because these keys do not come from an index.
             let upcoming = |count| range.keys[index + 1..].iter().take(count).map(String::as_str).collect();
             let Some(SizedRow { row, bytes }) = reader.read(key, None, upcoming) else { continue };
             page_bytes += bytes;
@@ -355,16 +356,17 @@ impl StoreCore {
             walk.expect_at_least(rows_max);
         }
 
-        // The rest of a folder is skipped after one live key, except in the folder in which the page begins:
+        // Normally the rest of a folder is skipped after one live key. The exception is `entered_folder`, the folder in
+        // the middle of which this page begins. That happens as follows:
         // 1. An earlier page had the live key `a/1`, and skipped the rest of `a/`.
         // 2. Another replica has a delete of `a/1`, so the coordinator asks for the keys after it.
         // 3. `a/2` and the following keys may be deleted there too. Skipping again would cost a round trip for each.
         let entered_folder = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let mut examined = 0;
         let mut page_bytes = 0;
-        // In a search, an index entry can be outdated, or be one of many for the same key, as for the elements of an
-        // array. `nominations` lets only a version's first matching entry put its key into the page. A plain listing
-        // has no such entries.
+        // `nominations` is a filter that only a search needs. An index entry can be outdated, or be one of many for the
+        // same key, as for the elements of an array. The filter lets only a version's first matching entry put its key
+        // into the page.
         let mut nominations = Nominations::default();
 
         page.through = loop {
@@ -377,6 +379,7 @@ impl StoreCore {
             examined += 1;
 
             let rows_left = rows_max.saturating_sub(page.rows.len() + 1);
+            // The reader calls this to learn which rows to prefetch.
             let upcoming = |count: usize| range.next_to_read(&walk, count.min(rows_left));
             let mut is_live = false;
             // There is no row if the key is of another partition or has no object, or if `nominations` rejects it.

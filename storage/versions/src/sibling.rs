@@ -9,7 +9,8 @@
 //! - A *conditional restore* writes a key from a backup only if the key has no value. It yields to a plain overwrite
 //!   or a delete that races it, and in a last-writer-wins bucket to any racing write.
 //!
-//! The file also has the forms of a *write id*, by which retries are recognised, and reduces a version to its summary.
+//! The file also has the forms of a *write id*, by which retries are recognised, and reduces a version to its
+//! *summary*, in which the value is replaced by its length.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -22,10 +23,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::intent::Intent;
 use super::{ActorId, CausalContext, Dot, Generation, PastWrite};
 
-/// Writes that are further apart than this, in µs, were not in flight together: their replicas did not reach each other.
+/// Two writes count as *racing* only if their times are at most this far apart, in µs. Concurrent versions that are
+/// further apart arise when replicas cannot reach each other, and neither hides the other.
 const RACE_US_MAX: u64 = 5_000_000;
-/// The upper 48 bits in the id of a [conversion's write](Metadata::id_of_conversion). The first bit is not set, so no client can
-/// choose such an id.
+/// The upper 48 bits in the id of a [conversion's write](Metadata::id_of_conversion), the text `conver`. The first bit
+/// is not set, so no client can choose such an id.
 const CONVERSION_MARK: u64 = 0x636f_6e76_6572;
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
@@ -229,11 +231,14 @@ impl Sibling {
         (self.dot.counter, self.dot.actor)
     }
 
-    /// Readers of a last-writer-wins bucket get the version with the highest timestamp (V7).
+    /// Readers of a last-writer-wins bucket get the version with the highest timestamp (V7). It is normally the dot's
+    /// counter, and the other two fields break ties. There are two exceptions.
     ///
-    /// A second round keeps the timestamp of the first. With its later dot, it would win over the write of a client
-    /// that has read the first round and replaced it. It does not need that dot to beat earlier writes, because it
-    /// replaces them.
+    /// A second round keeps the counter of the first. Otherwise:
+    ///
+    /// 1. Ann's overwrite gets the counter 10.
+    /// 2. Bob reads it, and replaces it with a write at 12.
+    /// 3. Ann's second round gets 15, and would win over Bob's write.
     ///
     /// A restored version is backdated by `RACE_US_MAX`, so that it loses to every write that can have raced it (V17).
     /// It must still win against much older writes: one replica may hold a tombstone that the others had reaped before

@@ -47,9 +47,9 @@ pub struct Buckets {
     defaults: ArcSwap<Defaults>,
     /// Every bucket that has an entry.
     by_name: ArcSwap<BucketMap>,
-    /// The few [unusual](is_unusual) buckets of `by_name`: those that began with an N of their own, are fenced, or are
-    /// marked for a resize. The others have the default N and no fence, so only these are scanned to find each bucket's
-    /// N and to list the fences.
+    /// The [unusual](is_unusual) buckets of `by_name`: those that began with an N of their own, are fenced, or are
+    /// marked for a resize. All others have the default N and no fence. So with 10,000 buckets of which 3 are unusual,
+    /// the factors and the list of fences are computed from those 3.
     unusual: ArcSwap<BucketMap>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
@@ -247,11 +247,15 @@ impl Buckets {
         self.put_in_force(buckets, entries.are_decided(), store);
     }
 
-    /// Puts these properties into force. The store learns of them first, and requests last, so that no request runs
-    /// under properties that the store does not know yet.
+    /// Puts these properties into force. The order matters:
     ///
-    /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry, which
-    /// precedes it below cluster version 7.
+    /// 1. The hash of the factors changes, and then the store gets the factors.
+    /// 2. Requests get the new N (`unusual`).
+    /// 3. The store gets its rules, which may lift a fence.
+    /// 4. Requests get all other properties (`publish`), so that none runs under properties that the store lacks.
+    ///
+    /// `are_decided` is true if the properties come from the catalogue. Below cluster version 7 it is false, because
+    /// they come from the gossiped registry.
     fn put_in_force(&self, buckets: BucketMap, are_decided: bool, store: &Store) {
         // Compatibility: the factors list only the unusual buckets, but the older releases that use the registry list
         // every bucket. `factors_hash` must be equal on all nodes, so all buckets count as unusual until there is a
@@ -259,9 +263,9 @@ impl Buckets {
         let unusual = buckets.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
 
-        // The hash must change before the store gets the new factors (`follow_replication`). A stable context (the
-        // writes that every replica has seen) holds only for the factors under which it was agreed, because another N
-        // means other replicas. Once the hash has changed, this node refuses contexts agreed under the old factors.
+        // Step 1. A *stable context*, the writes that every replica has seen, holds only for the factors under which it
+        // was agreed, because another N means other replicas. With the new hash, this node refuses the contexts that
+        // were agreed under the old factors. That must begin before `follow_replication` gives the store the new ones.
         let factors = self.factors_with(&unusual);
         self.hash_factors(&factors);
         follow_replication(store, &factors);
@@ -272,8 +276,7 @@ impl Buckets {
         store.registers().set_leased_factors(leased.map(|bucket| bucket.n));
         self.follow_limits(&buckets);
 
-        // Storing `unusual` puts a new N in force on this node. That must happen before the store gets its rules, which
-        // lift the bucket's fence. Otherwise a write that was planned for the old N could get through.
+        // Steps 2 and 3. If the fence were lifted first, a write that was planned for the old N could get through.
         self.unusual.store(Arc::new(unusual));
         store.buckets().follow(BucketRules { by_bucket: rules_of(&buckets), are_decided });
 

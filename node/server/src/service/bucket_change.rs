@@ -132,13 +132,14 @@ impl Service {
     }
 }
 
-/// Refuses the properties that members of an earlier release would ignore. `change.wanted` computes the properties
-/// that the bucket would have after the change.
+/// Refuses a change that needs a later cluster version, because members of an earlier release would ignore it.
 fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion) -> Result<(), BucketError> {
-    // This node's copy of the bucket's indexes may be outdated, so a change of a single index is checked without them.
+    // This node's copy of the bucket's indexes may be outdated, and could make a request to add an index look like a
+    // conflict. So the check assumes that there are none yet.
     let current = &Bucket { indexes: Indexes::new(), ..current.clone() };
 
-    // A reset sets no property, and an invalid change is left for the edit to refuse.
+    // `fields` has the properties that the request sets, and `wanted` all properties after the change. A reset sets
+    // none, and an invalid change is left for the edit to refuse.
     let Ok(Some(fields)) = change.request.fields(current) else { return Ok(()) };
     let Ok(wanted) = change.wanted(current, &change.defaults) else { return Ok(()) };
 
@@ -188,7 +189,8 @@ impl ChangeTask {
 
     /// Finds out whether the bucket is empty, if the change depends on that. Only a bucket that seems empty is fenced.
     async fn examine(&self, bucket: Bucket) -> Result<Examination, BucketError> {
-        // The precondition says what the change needs to know about the bucket's content, which is usually nothing.
+        // The *precondition* says what the change needs to know of the content: `NoKey` for a change of the mode,
+        // `NothingToMove` for a change of N, and `Nothing` for any other.
         let precondition = match self.change.precondition(&bucket, &self.change.defaults) {
             Ok(precondition) => precondition,
             // This node may not have heard of the last change of the indexes, so the edit decides on these errors.
@@ -207,7 +209,8 @@ impl ChangeTask {
         let fencing = self.membership.edit(move |entries, writes| change.fence(&examined, fence_id, entries, writes));
         let (fence, fenced_members) = fencing.await?;
 
-        // No fence was set: the registry has no fences, or another client has changed the bucket meanwhile.
+        // No fence was set: the registry has no fences, or another client has changed the bucket meanwhile. Step 4
+        // deals with both.
         if fence.is_none() {
             return Ok(Examination { bucket, fence, content });
         }
@@ -244,6 +247,8 @@ impl ChangeTask {
                     return Content::Unknown;
                 }
 
+                // Ask every node that can have rows of the bucket. `topology().n()` is the length of the full replica
+                // lists.
                 let widest_n = new_n.max(bucket.n).max(view.topology().n());
                 if self.are_all_replicas_empty(bucket, widest_n, fenced).await {
                     Content::Empty
