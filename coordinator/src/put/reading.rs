@@ -31,8 +31,9 @@
 //! | `is_local` | the majority was that of this site only |
 //! | `is_final` | it has had the read that it asked for, and may not ask again |
 //!
-//! If the read fails, so does a write that has a condition or needs a strict majority. For any other write the read is
-//! *optional*: the write waits only briefly and then continues, so that it works on both sides of a network partition.
+//! If the read fails, so does a write that has a condition, or whose W is a strict majority. For any other write the
+//! read is *optional*: the write waits only briefly and then continues, so that it works on both sides of a network
+//! partition.
 
 use std::sync::Arc;
 
@@ -63,14 +64,16 @@ impl Write {
         self.begin_read(Box::new(read), actions);
     }
 
-    /// Reads a quorum for any other reason. `missing` is set if this node's store has asked for the read, and is the
-    /// context that the result must cover.
+    /// Reads a quorum for any other reason than a condition.
+    ///
+    /// `missing` is normally `None`. If this node's store has asked for the read, it is the context that the result
+    /// must cover, such as the writes that the client has seen and the store lacks.
     pub(super) fn read_replicas(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
         let is_for_store = missing.is_some();
         reached(if is_for_store { "documents read before a write" } else { "reads before a write" });
 
-        // The store may ask only once. Otherwise a context that no replica has would make it ask for ever. So
-        // `is_final` is true exactly if the store has asked for this read.
+        // `is_final` tells the store that it may not ask for another read. Otherwise a context that no replica has
+        // would make it ask for ever. The rest of this file reads the flag as "the store has asked for this read".
         self.instructions.findings.is_final = is_for_store;
 
         let mut deadline = self.request.deadline;
@@ -141,7 +144,8 @@ impl Write {
         actions.push(Action::CatchUp(step, read));
     }
 
-    /// Whether the read is mandatory, so that the write fails if its read does. That is so if W is a strict majority.
+    /// Whether the write fails if a read from `read_replicas` does. That is so if W is a strict majority. The read for
+    /// a condition is always mandatory, whatever this returns.
     ///
     /// The rare exception (`reads_to_make_room`) is a `local-quorum` write whose store has asked for a read of all
     /// sites, only to remove expired versions from a key with too many. That write must not depend on the other sites.
@@ -151,9 +155,10 @@ impl Write {
 
     /// How long the write waits for an optional read.
     ///
-    /// If another node has forwarded the write, it turns to a different replica after its `forward_timeout`, and the
-    /// write must begin before that. So the read normally gets half of that timeout. It gets more if it needs more
-    /// distant replicas than the write does.
+    /// A node that has forwarded the write turns to another replica after its `forward_timeout`, and the write must
+    /// begin before that. So the read normally gets half of that timeout (`shortest`), in a client's own write too. It
+    /// gets more (`wanted`) if it needs more distant replicas than the write does, as far as the time allows
+    /// (`longest`).
     fn optional_read_timeout(&self, now: Now) -> Now {
         // `reach` is the round trip to the farthest replica that the read needs. `reaching` gives the timeouts of a
         // request that goes that far. Without distant replicas, `wanted` equals `shortest`.
@@ -220,7 +225,7 @@ impl Write {
     /// Keeps what the quorum holds, so that the store gets it together with the write.
     fn keep_read_result(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
-        // A write that needs no majority begins as `is_weak`, but this one has now read a majority.
+        // `is_weak` warns the store that no majority was read. It starts out set if the write needs no majority.
         findings.is_weak = false;
 
         // There is an earlier result if the store has asked for a second read.
@@ -255,11 +260,12 @@ impl Write {
 
     /// Whether the write should have read a quorum, but may have been stored without the result.
     ///
-    /// It may then have left siblings that it would have replaced, so the response to a sloppy write says that it was
-    /// sloppy. `first_read` is the read that was planned when the write began, as opposed to one that the store asked
-    /// for later.
+    /// The write may then have left siblings that it would have replaced, so the response to a sloppy write says that
+    /// it was sloppy.
     pub(super) fn has_missed_its_read(&self) -> bool {
         let findings = &self.instructions.findings;
+        // `first_read` is the read that was planned when the write began. `is_final` shows one that the store has asked
+        // for later.
         match self.kind.first_read {
             // The write would have failed without its read.
             FirstRead::ForCondition => return false,

@@ -13,9 +13,16 @@
 //! that for the primary, but `a` stays locked until it is removed (*released*), so that `b` and `c` can look up the
 //! decision.
 //!
-//! This coordinator is not alone. Any request that meets an intent may abort an undecided primary, or complete a
-//! committed transaction. A retry by the client may also be running on another node. So each reply can show that
-//! another node was quicker.
+//! A client's request can have several *attempts*, each with its own intents: this coordinator may start over, and a
+//! retry by the client may be running on another node. Besides, any request that meets an intent may abort an undecided
+//! primary, or complete a committed transaction. So each reply can show that another node was quicker.
+//!
+//! There are two ways to end without a commit:
+//!
+//! | method | when | the client is answered |
+//! |---|---|---|
+//! | `fail` | A call has failed, as with an unreachable replica. | at once |
+//! | `abort` | The result depends on what was read, as with a failed condition. | after the abort of the primary |
 //!
 //! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its
 //! `intent` is set while this attempt has one on the key, and `primary` is the index of the primary's entry.
@@ -54,7 +61,8 @@ impl Transaction {
 
     /// Sends the commit again, after a call that may have carried it out.
     ///
-    /// With `waits`, the call waits if another transaction has locked the key by now, instead of failing.
+    /// `was_attempted` is about that earlier call, and not about another attempt of the request. With `waits`, the call
+    /// waits if another transaction has locked the key by now, instead of failing.
     fn retry_commit(&mut self) -> TransactionStep {
         let call = RegisterCall { was_attempted: true, waits: true, ..self.commit_call() };
         self.send_commit(call).with_pause(RETRY_PAUSE)
@@ -95,9 +103,10 @@ impl Transaction {
             }
             // The primary is gone and has left no receipt, so another request has aborted it.
             Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
-            // The primary is gone, but its key has the receipt of a commit. So some attempt has committed, and all its
-            // secondaries are applied. Remove any leftover intents, and then *recall* the results from the keys'
-            // receipts. If the commit was this attempt's, no intent is left, and the removal does nothing.
+            // The primary is gone, but its key has the receipt of a commit, so the request has committed completely. If
+            // that was another attempt, this one's secondaries are left over, and must be removed. If it was this
+            // attempt, they are applied, and the removal does nothing. In both cases, the results are then *recalled*
+            // from the keys' receipts.
             Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
                 self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
@@ -107,14 +116,15 @@ impl Transaction {
                 let failure = self.failure(self.primary, reply, Outcome::Unknown);
                 self.look_for_commit_receipts(failure, moment)
             }
-            // `Locked` means that some attempt of the request has committed, and has yet to apply its secondaries. Any
-            // other successful reply is unexpected, and proves nothing.
+            // `Locked` means that the key has the committed primary of some attempt of this request, whose secondaries
+            // may not be applied yet. The retry waits for that. Any other successful reply is unexpected, and proves
+            // nothing.
             Err(Failure::Locked(_)) | Ok(_) => self.on_uncertain_commit(reply, moment.now),
             // This call or an earlier one may have committed the primary.
             Err(failure) if was_attempted || failure.outcome() == Outcome::Unknown => {
                 self.on_uncertain_commit(reply, moment.now)
             }
-            // The commit has certainly not happened.
+            // The call was the first, and has certainly not committed.
             Err(_) => self.fail_at(self.primary, reply),
         }
     }
@@ -256,7 +266,7 @@ impl Transaction {
 
     /// Starts over after another request has aborted this attempt.
     fn on_lost_primary(&mut self, moment: ClockReading) -> TransactionStep {
-        // This raises the transaction's priority against other transactions.
+        // `was_aborted` raises the priority of the next attempt against other transactions.
         self.was_aborted = true;
         self.remove_secondaries(AfterRemoval::BeginAgain, moment)
     }

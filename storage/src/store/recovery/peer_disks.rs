@@ -12,10 +12,12 @@
 //!
 //! Each node plays both parts: it remembers its peers, and asks them about itself when it starts:
 //!
-//! 1. It asks each peer what the peer remembers of it ([`DiskRecords::record_of`]).
-//! 2. It merges the rows of its unconfirmed writes, which its disk may lack.
+//! 1. It asks each peer for its *record*: what the peer remembers of it ([`DiskRecords::record_of`]).
+//! 2. It merges the rows of its unconfirmed writes, which come with the record, and which its disk may lack.
 //! 3. It calls [`DiskRecords::note_all_reported`]. Only then does it report its own progress to that peer, because a
 //!    report replaces what the peer remembers.
+//!
+//! So "all reported" in a name means that a peer has sent its whole record, and is not about a `DiskReport`.
 //!
 //! A peer that was absent during the start may reveal the old copy later ([`DiskRecords::on_report`]).
 //!
@@ -69,12 +71,12 @@ pub struct DiskRecord {
 #[derive(Debug, Default)]
 struct PeerDisk {
     reported: Option<ReportedDisk>,
-    /// The number of the peer's last report ([`DiskProgress::turn`]).
+    /// The number of the peer's last report ([`DiskProgress::turn`]): the 7 in the example at the top.
     turn: u64,
     /// Writes that it coordinated and sent here, but has not reported as durable. Oldest first.
     unconfirmed: VecDeque<UnconfirmedWrite>,
-    /// Whether the peer has told this node all that it remembers of this node's disk (step 3 at the top). Unlike the
-    /// other fields, this is not about the peer's disk.
+    /// Whether this node has fetched the peer's whole record of this node's disk (step 3 at the top). Unlike the other
+    /// fields, this is not about the peer's disk.
     has_reported_all: bool,
 }
 
@@ -103,8 +105,8 @@ impl PeerDisk {
                 self.turn = progress.turn;
 
                 // Each process numbers its reports from 0, so the numbers of the previous start mean nothing now. The
-                // peer has fetched these writes before it sent this report, so they count as sent with it, and are
-                // dropped once it is confirmed.
+                // peer has fetched these writes while it started, before it sent this report. So they count as sent
+                // with this report, and are dropped once the peer confirms that it has synced them.
                 for write in &mut self.unconfirmed {
                     write.turn = progress.turn;
                 }
@@ -121,8 +123,9 @@ impl PeerDisk {
         if self.unconfirmed.len() == UNCONFIRMED_MAX {
             self.unconfirmed.pop_front();
 
-            // The dropped write can no longer be returned to the peer. No disk reaches the number `u64::MAX`, so the
-            // peer's next start is found stale, and the peer is refilled.
+            // Rare: the dropped write cannot be returned to the peer any more. So pretend that the peer has reported
+            // the write `u64::MAX`. No disk reaches that, so the peer's next start is found stale, and the peer is
+            // refilled.
             if let Some(reported) = &mut self.reported {
                 reported.durable = u64::MAX;
             }
@@ -143,8 +146,8 @@ impl KnownDisks {
     /// Compares this node's disk with what a peer remembers of it. If that reveals the disk as an old copy, records the
     /// verdict in the history of starts, and returns it.
     fn detect_old_copy(&mut self, from: NodeId, remembered: Option<ReportedDisk>) -> Option<StartVerdict> {
-        // After step 3, this node's own reports overwrite the peer's memory. `remembered` then only echoes the current
-        // start, and is no evidence about the disk on which this node started.
+        // Once this node has fetched the peer's record, it sends reports that overwrite the peer's memory. `remembered`
+        // then only echoes the current start, and is no evidence about the disk on which this node started.
         let has_reported_all = self.peers.get(&from).is_some_and(|peer| peer.has_reported_all);
         if has_reported_all {
             return None;
@@ -230,8 +233,8 @@ impl DiskRecords<'_> {
         let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
 
-        // This node's progress would overwrite what the peer remembers of its earlier start, which is the evidence for
-        // an old disk. So it is left out until the peer has told this node all of that.
+        // `sender` is this node's progress. It would overwrite what the peer remembers of the earlier start, which is
+        // the evidence for an old disk. So it is left out until this node has fetched the peer's record.
         let sender = match state.own_starts.last() {
             Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.next_disk_report(start)),
             _ => None,
@@ -314,9 +317,10 @@ impl DiskRecords<'_> {
         Ok(DiskRecord { reported, rows, next: None })
     }
 
-    /// Records that a node has reported all that it remembers of this one, and that the writes missing here were
-    /// merged. From now on that node gets reports of this disk's progress, which replace what it remembers. Writes to
-    /// the disk if a peer's report has changed the verdict on this disk.
+    /// Notes that this node has fetched a peer's whole record of it, and has merged the writes that were missing here.
+    /// From now on that peer gets reports of this disk's progress, which replace what it remembers.
+    ///
+    /// If a peer has revealed this disk as an old copy, this also writes that verdict to the disk.
     pub fn note_all_reported(&self, node: NodeId) -> Result<(), DirectoryError> {
         // If `on_report` has found this disk to be an old copy, the starts in memory differ from those on disk. They
         // must be stored before the peer's evidence is overwritten, or a crash would leave no trace of the verdict.

@@ -25,8 +25,18 @@
 //!
 //! A retry without a receipt is now refused if it began at 10:00:20, and applied if it began at 10:01:00.
 //!
-//! A receipt is *settled* once every replica has seen all that was written up to its time. That normally happens soon,
-//! but not while a replica is absent. Several rules keep unsettled receipts longer.
+//! The example assumes that the receipts are *settled*: every replica has seen all that was written up to their time,
+//! which the code tests as `at_us <= settled_us`. That normally happens soon, but not while a replica is absent. Such a
+//! replica may hold another attempt of the request, and a merge needs both receipts to recognise the duplicate. So
+//! unsettled receipts stay longer:
+//!
+//! | receipt | goes when too old | goes when there are too many |
+//! |---|---|---|
+//! | settled | yes | yes |
+//! | unsettled | no, except in a register | yes |
+//! | unsettled, and known to have been retried (`awaits_replica`) | no | no |
+//!
+//! In `Receipts`, `kept` has the receipts, oldest first, and `forgotten` has the horizons.
 
 use rondo_simulation::mutant;
 
@@ -46,7 +56,8 @@ const BUSY_WINDOW_US: u64 = 20 * SECOND_US;
 /// A busy key keeps this many further receipts for each second of the oldest one's age. See `pushed_out_by`.
 const BUSY_RATE_MAX: u64 = 200;
 
-/// The latest time and the highest dot counter among forgotten receipts.
+/// The latest time and the highest dot counter among forgotten receipts. The time decides which receipts go. The
+/// counter serves retries that know a dot counter from before their first attempt, as in a register.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Horizon {
     pub(super) at_us: u64,
@@ -104,8 +115,9 @@ impl Receipt {
         if Metadata::is_chosen_by_client(id) { Self::CLIENT_WINDOW_US } else { FORWARDED_WINDOW_US }
     }
 
-    /// Whether the request was retried and is not settled. An absent replica may then hold another attempt, and the
-    /// merge will need both receipts to recognise the duplicate. So this receipt stays even below the horizon.
+    /// Whether the request was retried, and some replica may not have seen it yet. That replica may hold another
+    /// attempt, and the merge will need both receipts to recognise the duplicate. So this receipt stays even below the
+    /// horizon.
     pub(super) fn awaits_replica(&self, settled_us: u64) -> bool {
         self.is_retried && self.at_us > settled_us
     }
@@ -213,7 +225,8 @@ impl Receipts {
         self.forgotten.of(id).counter > counter
     }
 
-    /// The time up to which the receipts of retried requests may be forgotten, in µs since 1970.
+    /// The time up to which the row counts receipts as settled, in µs since 1970. Later receipts of retried requests
+    /// must stay.
     pub(crate) fn settled_us(&self) -> u64 {
         self.settled_us
     }
@@ -259,8 +272,9 @@ impl Receipts {
         // its series, so its client has the response and will not retry. It does not count towards the limits.
         let answered = self.answered();
 
-        // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first
-        // clients to retry after a failover would push out the receipts of the clients that have yet to retry.
+        // The receipts of retried requests that await a replica stay anyway, and have their own limit (`RETRIED_MAX`).
+        // If they counted here too, the first clients to retry after a failover would push out the receipts of the
+        // clients that have yet to retry.
         let awaited_after_us = self.settled_us.max(settled_us);
         let counted =
             self.kept.iter().filter(|receipt| !answered.contains(receipt) && !receipt.awaits_replica(awaited_after_us));

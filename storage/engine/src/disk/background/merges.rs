@@ -62,11 +62,11 @@ const TIERED_KEYSPACE: Keyspace = Keyspace::Objects;
 
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
 ///
-/// This is one turn of a compaction thread's loop. It runs the whole merge, with all its `MergeStep`s.
+/// Despite its name, this runs a whole merge, with all its `MergeStep`s. It is one turn of a compaction thread's loop.
 pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let work = BackgroundWork::Merge(keyspace);
-    // `room.ample()` is the space that can be used without coming near the reserve that is kept for deletes.
-    // `room.spare` is all that stays free once the accepted batches are written.
+    // The merge is planned to fit into `room.ample()`, the space that can be used without coming near the reserve for
+    // deletes. It is refused only if it exceeds `room.spare`, all the space that queued writes leave free.
     let room = core.measure_space();
     let limits = merge_limits(core, keyspace, room.ample());
 
@@ -122,10 +122,14 @@ fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64
 
 /// Merges tables. Rarely, a running erasure has yet to clean one of them, and the merge must do that cleaning too.
 ///
-/// An erasure goes through the tables that existed when its *round* began, and removes the rows that are hidden. Say
-/// table T has an old row of a key, and a newer table outside this merge hides it. An ordinary merge of T does not see
-/// that, and carries the row into a new table, which the erasure never examines. So the merge becomes `thorough`: it
-/// also reads the other tables in its key range, to drop every needless row.
+/// An erasure goes through the tables that existed when its *round* began, and removes the rows that are hidden.
+///
+/// 1. Table T has an old row of a key, which a newer table hides.
+/// 2. An ordinary merge takes T but not the newer table, so it carries the row into a new table.
+/// 3. The erasure never examines that new table, and the row would survive it.
+///
+/// So the merge is made `thorough`: it gets the other tables in its key range as `newer` and `older`, by which
+/// `needed_rows` drops such rows.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
     if !core.erasing.takes_table_of_round(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);
@@ -191,7 +195,7 @@ fn rows_of_step<'a>(
 
     let sources = runs.into_iter().map(|run| reader.intact_rows(run, from, to));
     let rows = MergeIterator::new(sources).filter(|row| match row {
-        // With no older table below the merge, a removal hides nothing.
+        // `is_deepest`: no deeper table can have these keys, so a removal hides nothing, and is dropped.
         Ok(row) if row.value.is_none() => !merge.is_deepest,
         _ => true,
     });
@@ -204,8 +208,8 @@ fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
     // level 1 is soon rewritten, and tables last from level 2 on.
     let first_lasting_level = if keyspace == TIERED_KEYSPACE { 1 } else { 2 };
 
-    // If several runs do not overlap at all, the rows are evidently written in key order. Later merges will then only
-    // move the tables, so they last too.
+    // If at least two runs come down (the last source is the target level), and no tables overlap, the rows are
+    // evidently written in key order. Later merges will then only move the tables, so they last too.
     let will_only_move = merge.sources.len() > 2 && merge.in_key_order().is_some();
 
     if merge.to >= first_lasting_level || will_only_move { Codec::Lz4 } else { Codec::Plain }
@@ -223,8 +227,9 @@ pub(super) fn drops_rows(rewrite: &Merge, table: &Table) -> Result<bool, ReadErr
     Ok(kept < table.info.rows)
 }
 
-/// Leaves out the rows that tables outside the merge make needless: `merge.newer` may hide a row, and `merge.older` may
-/// show that a removal hides nothing. An ordinary merge has neither, and keeps all rows here.
+/// Leaves out the rows that tables outside the merge make needless: those in `merge.newer` may hide a row, and those in
+/// `merge.older` may show that a removal hides nothing. Only a merge that serves to free space or to erase rows has
+/// such tables. An ordinary one keeps all rows here.
 ///
 /// No row may come before the key `from`.
 fn needed_rows<'a>(
@@ -276,7 +281,8 @@ fn advance_to(rows: &mut Peekable<MergeIterator<'_>>, key: &Bytes) -> Result<boo
     Ok(false)
 }
 
-/// Replaces neighbouring value tables by one table with their live values, or by none if no value is live.
+/// Replaces neighbouring value tables by one table with their live values, or by none if no value is live. Unlike the
+/// runs of a merge, the tables in this `run` are ordered by their origins (see below), and can have the same keys.
 pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), EngineError> {
     let Some(first) = run.first() else { return Ok(()) };
     let last = &run[run.len() - 1];
@@ -403,7 +409,8 @@ impl<'a> SalvagingReader<'a> {
 
         // The lost block may have had a large value, or the newest row of a key. So a surviving row in this key range
         // may refer to a large value that is gone. Record the range, so that later reads do not report that as new
-        // damage. `before` limits it to the tables that exist now. Only objects have such references.
+        // damage. `before` is the next table id, and limits this to the tables that exist now. Only objects have such
+        // references.
         if damage.keyspace == Keyspace::Objects {
             let last = match damage.last {
                 Some(last) => Vec::from(last),
