@@ -21,7 +21,8 @@
 //! asked for its next page. If a replica is slow, another one is asked as well, for the keys that are not decided yet.
 //!
 //! `advance` runs after every event, and is the place to start reading. It opens streams, decides keys, and then
-//! answers or requests pages.
+//! answers the client or requests pages. In the comments below, a *page* is what one replica sends, and the *answer* is
+//! what the client gets.
 //!
 //! Replicas send each object without its values, which is enough to merge copies that differ. Pages leave out deleted
 //! keys. So if only some replicas report a key, the others are asked whether they have a tombstone for it.
@@ -30,7 +31,8 @@
 //!
 //! # Folders, queries and groups
 //!
-//! These are three optional variants. A plain listing has no `ranking`, no `comparison` and no fallbacks.
+//! These are three optional variants. At first reading, skip the steps marked "Only in a query" or "Only in a group":
+//! they do nothing in a plain listing.
 //!
 //! With a delimiter, keys that share a prefix up to the delimiter are shown as one *folder*. A replica sends only the
 //! first key of each folder, and is asked for the following keys if that key turns out to be deleted.
@@ -142,18 +144,18 @@ pub struct List {
     cover: PartitionCover,
     /// Streams are never removed, so an index identifies one.
     streams: Vec<ReplicaStream>,
-    /// Set in a listing of a group with values. One replica sends its first page, and the others only a digest of
-    /// theirs. A matching digest counts as the same page (`digests.rs`).
+    /// Only in a group with values. One replica sends its first page, and the others only a digest of theirs. A
+    /// matching digest counts as the same page (`digests.rs`).
     comparison: Option<DigestComparison>,
     /// Every key up to here is decided. It only moves forward, except in a query (see `on_page`).
     decided: Position,
     /// The request's selection of keys, without the parts that replicas cannot apply.
     replica_selection: Selection,
-    /// The keys and folders so far. `next` is the position after the last one.
+    /// The answer so far. Its `next` is the position after its last key or folder, where the client continues.
     found: ListAnswer,
     /// Whether more keys and folders have been found than fit into the answer.
     has_surplus: bool,
-    /// Set only in a query: the hits so far. They move into `found` when the listing answers.
+    /// Only in a query: the hits so far. They move into `found` when the listing answers.
     ranking: Option<Ranking>,
     /// The size of the envelopes in `found`.
     envelopes_bytes: usize,
@@ -200,7 +202,7 @@ impl List {
 
         let mut actions = ListActions::new();
         list.advance(now, &mut actions);
-        // In a listing of a group with values, this turns most first requests into requests for digests.
+        // Only in a group with values: this rewrites most of the first requests in `actions` to ask for digests.
         list.ask_for_digests(&mut actions);
         (list, actions)
     }
@@ -214,7 +216,7 @@ impl List {
 
         match event {
             ListEvent::Page { stream, page } => {
-                // Keep a copy if this is the page with which other replicas' digests are compared.
+                // Only in a group with values: keep a copy of the page with which the digests are compared.
                 self.keep_for_digests(stream, page.as_deref());
                 self.on_page(stream, page.map(|page| *page), now);
             }
@@ -225,8 +227,8 @@ impl List {
             ListEvent::Wake => self.hedge(now),
         }
 
-        // In a listing of a group with values, a digest that matches the full page counts as a page of its own stream.
-        // Otherwise that replica is asked for its page.
+        // Only in a group with values: a replica whose digest matches the kept page counts as having sent that page. If
+        // the digest differs, the replica is asked for its own page.
         self.compare_digests(now);
         self.advance(now, &mut actions);
         actions
@@ -250,13 +252,12 @@ impl List {
         let Some(pending) = self.streams.get(index).and_then(|stream| stream.pending.as_ref()) else { return };
         let Some(page) = page else { return self.fail_stream(index) };
 
-        // This is only for queries. Say a query by price has read the prices up to 50, and a write then lowers a key's
-        // price from 80 to 20. No page would have the key. So a page must also name the keys that writes have moved out
-        // of its range since the query began. In rare cases the replica does not remember that far back, and loses its
-        // vote.
+        // Only in a query, and rare. Say a query by price has read the prices up to 50, and a write then lowers a key's
+        // price from 80 to 20. No page would have the key. So a page also names the keys that writes have moved out of
+        // its range since the query began. A replica that does not remember that far back loses its vote.
         if pending.may_miss_moved_keys(&page, now) {
-            // Replicas are asked to look back only far enough for a page that arrives by the deadline. A later page is
-            // ignored, and the wake-up at the deadline answers with the hits so far.
+            // After the deadline, the replica is not at fault: it was asked to look back only far enough for a page
+            // that arrives in time. The page is ignored, and the wake-up at the deadline answers with the hits so far.
             if now >= self.request.deadline {
                 return;
             }
@@ -275,9 +276,9 @@ impl List {
         self.rows_read += rows;
         self.is_sloppy |= stream.is_fallback;
 
-        // A replica that joins a query late can report a new key at a position that is already decided, because
-        // replicas can hold different values of the key. `go_back_for` then resets `decided` to the beginning. In a
-        // plain listing it does nothing.
+        // Only in a query: replicas can hold different values of a key, and so list it at different positions. If a
+        // replica joins late, and has a new key at a position that is already decided, this resets `decided` to the
+        // beginning.
         self.go_back_for(index);
         // Rows at decided positions are not needed.
         self.streams[index].drop_decided_through(&self.decided);
@@ -308,6 +309,7 @@ impl List {
 
     /// Handles a node's refusal because a partition has moved.
     fn on_moved(&mut self, index: usize, view: &Arc<View>, now: Now) {
+        // Only in a group with values: `None` says that this stream brings no page to compare digests with.
         self.keep_for_digests(index, None);
 
         let Some(stream) = self.streams.get_mut(index) else { return };
@@ -355,9 +357,9 @@ impl List {
             return;
         }
 
-        // In a sloppy listing of a group, fallbacks stand in for the replicas that have failed. They do not if the
-        // reason is that a replica is building the index, or no longer remembers the moved keys. That replica still
-        // serves reads, and a fallback replaces only a replica that a read could not use either.
+        // Only in a group with a sloppy quorum: fallbacks stand in for the replicas that have failed. They do not if a
+        // replica has failed a query because it is building the index, or does not remember the moved keys. Such a
+        // replica still serves reads, and a fallback replaces only one that a read could not use either.
         if self.index_built_percent.is_none() && !self.is_too_old {
             let fallbacks = self.cover.replace_failed();
             self.open_streams(fallbacks);
@@ -377,7 +379,7 @@ impl List {
             return self.answer_with_page(actions);
         }
 
-        // If the listing of a group waits only for late pages, further replicas or fallbacks are asked.
+        // Only in a group: if nothing but late pages is awaited, further replicas or fallbacks are asked.
         self.pass_over_silent();
         self.request_pages(now, actions);
     }
@@ -396,16 +398,17 @@ impl List {
         *self.complete_through() > self.request.beginning()
     }
 
+    /// Answers with the keys found so far. Here, `page` is the client's answer, and not a replica's page.
     fn answer_with_page(&mut self, actions: &mut ListActions) {
         let mut page = std::mem::take(&mut self.found);
-        // This tells the caller that some replica has reported a value, even if a tombstone has kept it off the page.
+        // This tells the caller that some replica has reported a value, even if a tombstone keeps it out of the answer.
         page.has_met_values = self.rows_read > 0;
 
         if let Some(ranking) = self.ranking.take() {
             ranking.finish(&self.request, &mut page);
         } else if !self.has_surplus {
-            // Everything that was found is in the page, so the next page can skip all that is decided, including
-            // deleted keys. With a surplus, `next` stays at the page's last key.
+            // Everything that was found is in the answer, so the client can continue after all that is decided,
+            // including deleted keys. If more was found than fits, `next` stays at the answer's last key.
             page.next = self.decided.key().map(str::to_owned);
         }
 
@@ -418,7 +421,7 @@ impl List {
         self.answer(Ok(page), actions);
     }
 
-    /// Answers at the deadline. A short page is better than none, because the client makes progress with each one.
+    /// Answers at the deadline. A short answer is better than none, because the client makes progress with each one.
     fn time_out(&mut self, actions: &mut ListActions) {
         if self.has_advanced() {
             return self.answer_with_page(actions);

@@ -17,11 +17,13 @@
 //! some replica may have it.
 //!
 //! The main path is `decide`, `succeed` and `answer`. The second half of the file, from `on_store_error` on, is for a
-//! write that this node's store refuses:
+//! write that this node's store refuses. What follows depends on the kind of refusal:
 //!
-//! - A condition is false. The client gets that failure.
-//! - This node's copy is damaged. The write is forwarded to another replica.
-//! - The bucket is fenced. The write is forwarded too. If no other node does better, it begins again after a pause.
+//! | `StoreRefusal` | for example | usual consequence |
+//! |---|---|---|
+//! | `Final` | A condition is false. | The client gets that failure. |
+//! | `OnlyHere` | This node's copy is damaged. | The write is forwarded to another replica. |
+//! | `Temporary` | The bucket is fenced. | It is forwarded too. If all nodes decline, it starts over after a pause. |
 
 use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
@@ -43,9 +45,10 @@ impl Write {
             return;
         }
 
-        // The disk of a drained node may be replaced at any moment, so its own copy is not enough (C30).
+        // Rare: the disk of a drained node may be replaced at any moment, so its own copy is not enough (C30).
         if self.is_drained {
-            // This node's vote is its own or, as a fallback, that of the replica which it replaces.
+            // The quorum must include a vote other than this node's. A fallback votes under the id of the replica that
+            // it replaces.
             let own_vote = self.represented_replica();
             self.plan.quorum.require_other_than(own_vote);
         }
@@ -66,8 +69,9 @@ impl Write {
         let version = &round.version;
         let quorum = &self.plan.quorum;
 
-        // A sloppy write succeeds even if it has not replaced the concurrent versions, or if the read that should have
-        // found them has failed. Siblings may then remain, so the response is marked as sloppy.
+        // A sloppy write succeeds even if it has not replaced the concurrent versions, or if it should have read a
+        // quorum first to find them and that read has failed. Siblings may then remain, so the response is marked as
+        // sloppy.
         let is_incomplete = self.request.quorum == QuorumKind::Sloppy
             && (self.has_concurrent_versions_left() || self.has_missed_its_read());
         // The response counts the siblings here, and those that only other replicas have (`unseen_siblings`).
@@ -93,10 +97,13 @@ impl Write {
 
     /// Whether the response may tell the client that it *replays* the result of an earlier attempt.
     ///
-    /// The store sets `is_replayed` whenever it finds the receipt of an earlier attempt, but the client should hear
-    /// only of its own retries. If this node has forwarded the write before (`earlier_outcome` is `Unknown`), the
-    /// receipt may come from that, although the client has sent the write once. If the write was forwarded to this
-    /// node, the sender makes the same check, and clears the flag if necessary.
+    /// The store sets `is_replayed` whenever it finds the receipt of an earlier attempt. But the client should hear
+    /// only of its own retries, and not of this:
+    ///
+    /// 1. The client sends a write once. This node forwards it to n2, which applies it, but its reply is lost.
+    /// 2. This node coordinates the write itself (`earlier_outcome` is `Unknown`), and finds n2's receipt.
+    ///
+    /// If the write was forwarded to this node, the sender makes the same check, and clears the flag if necessary.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
         let is_only_attempt = self.earlier_outcome == Outcome::NotApplied;
@@ -152,7 +159,7 @@ impl Write {
     /// Answers the client. Every answer passes through here.
     pub(super) fn answer(&mut self, result: Result<WriteAnswer, Failure>, actions: &mut Actions) {
         assert!(!self.is_answered, "C6: a write is answered once");
-        // A failure may claim `NotApplied` only if the phase of the write bears that out.
+        // A failure may promise that no replica has the write (`NotApplied`) only if `outcome()` says so too.
         if let Err(failure) = &result
             && failure.outcome() == Outcome::NotApplied
         {
@@ -179,27 +186,28 @@ impl Write {
     /// Handles an operation that this node's store has refused without beginning it.
     pub(super) fn on_store_error(&mut self, error: StoreError, now: Now, actions: &mut Actions) {
         self.plan.quorum.fail(self.plan.this);
-        // `fail_here` changes the phase, and with it `outcome()`: a write without a version goes back to `Unwritten`.
-        // In a second round, it instead stores hints of the first round's version for the replicas that have missed it.
+        // Usually the store has made no version, so `fail_here` sets the phase back to `Unwritten`, which changes
+        // `outcome()`. If a first round is already stored, the phase stays, and hints are kept for that round's
+        // version.
         self.fail_here(actions);
         if self.is_answered {
             return;
         }
 
-        // The write may already exist: its first round is stored, or a node to which it was forwarded may have carried
-        // it out. The refusal would wrongly tell the client that nothing was written, and the write cannot be forwarded
-        // again.
+        // Rare: the write may already exist, because its first round is stored, or because this node has forwarded it
+        // before. Passing the refusal on would wrongly tell the client that nothing was written.
         let refusal = StoreRefusal::of(error);
         if self.outcome() == Outcome::Unknown {
             return match (refusal, &self.phase) {
-                // A condition may be false only because the forwarded attempt has succeeded. So wait for the nodes that
-                // were asked, and report the failure only if none of them has begun.
+                // The write was forwarded before, and its condition may be false only because that attempt has
+                // succeeded. So wait for the nodes that were asked, and report the failure only if none has begun.
                 (StoreRefusal::Final(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
                 _ => self.answer_unavailable(actions),
             };
         }
 
-        // A forwarded write is never forwarded again. Its sender asks the next replica.
+        // The usual case: no node has the write. If a peer has forwarded it to this node, it is never passed on from
+        // here. This node answers with a failure, and the peer asks the next replica.
         let is_forwarded = matches!(self.request.origin, Origin::Peer { .. });
         match refusal {
             StoreRefusal::Final(Failure::LowDisk) => self.on_low_disk(now, actions),
@@ -207,12 +215,13 @@ impl Write {
 
             // A fallback coordinates only after all replicas were asked, so there is no other node to try.
             StoreRefusal::OnlyHere if is_forwarded || self.is_fallback() => self.answer_unavailable(actions),
+            // `Stall::None` makes the write fail if all other replicas decline too.
             StoreRefusal::OnlyHere => self.forward(self.other_coordinators(), Stall::None, now, actions),
 
             // A timeout tells the sender that it may also ask this node again.
             StoreRefusal::Temporary if is_forwarded => self.time_out(actions),
-            // With `Stall::Seen`, the write pauses and begins again if all candidates decline. A fallback has none, so
-            // it does that at once.
+            // `Stall::Seen` makes the write pause and start over if all other replicas decline too. A fallback has none
+            // left to ask, so with its empty list it pauses at once.
             StoreRefusal::Temporary if self.is_fallback() => self.forward(NodeList::new(), Stall::Seen, now, actions),
             StoreRefusal::Temporary => self.forward(self.other_coordinators(), Stall::Seen, now, actions),
         }

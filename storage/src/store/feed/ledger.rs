@@ -11,18 +11,18 @@
 //! continue above the promise.
 //!
 //! A reader must also learn when the feed is incomplete. The ledger records each loss as the stamp up to which it
-//! reaches:
+//! reaches. With a loss up to 70, a reader that resumes after 60 is affected, and one that resumes after 80 is not.
 //!
-//! ```text
-//! field                      applies to    what may be missing
-//! Record::since              one bucket    entries, because this disk did not know yet that the bucket has a feed
-//! FeedStamps::damaged_upto   all buckets   entries that this disk has lost
-//! FeedGaps                   one bucket    the writes themselves, on a whole quorum of replicas
-//! FeedStamps::gap_upto       all buckets   the same, if this node could not tell which buckets are affected
-//! ```
+//! The mild kind of loss is that *this disk lacks entries*. The reader can still get them from other replicas.
 //!
-//! In the first two cases, another replica may still have the entries. In the last two, keys may have gone back to an
-//! earlier state. That is a *gap*, and the client is told of it.
+//! - `Record::since`, for one bucket: this disk did not know yet that the bucket has a feed.
+//! - `FeedStamps::damaged_upto`, for all buckets: this disk has lost entries.
+//!
+//! The severe kind is a *gap*: a whole quorum of replicas has lost *the writes themselves*, so keys may have gone back
+//! to an earlier state. The client is told of that.
+//!
+//! - `FeedGaps`, for one bucket each.
+//! - `FeedStamps::gap_upto`, for all buckets, if this node could not tell which are affected.
 //!
 //! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
 //! its beginning, `began_us`.
@@ -71,15 +71,15 @@ pub(in crate::store) struct Ledger {
 pub(super) struct LedgerState {
     pub(super) stamps: FeedStamps,
     gaps: FeedGaps,
-    /// The engine's *generation*, which rises with each failed write, when the ledger's rows were last read or queued.
-    /// If the engine's is higher now, those rows may never have reached the disk (E6), and `save` writes them again.
+    /// The engine's *generation* when the ledger's rows were last read or queued. That number rises with each failed
+    /// write. So if it is higher now, those rows may never have reached the disk (E6), and `save` writes them again.
     generation: u64,
     /// Whether the stamps have changed since they were last queued for the disk.
     is_unsaved: bool,
     /// The records that have been used since the start, by bucket.
     records: BTreeMap<String, Record>,
-    /// The periods that came into force while this disk had no objects at all. Their feeds have an entry for every
-    /// write that the disk has stored.
+    /// The feeds that were turned on while this disk had no objects at all. They have an entry for every write that the
+    /// disk has stored.
     began_on_empty_disk: BTreeSet<Period>,
     /// Whether a bucket whose feed is turned off may still have entries, which `upkeep` then looks for and removes.
     pub(super) may_have_leftovers: bool,
@@ -112,7 +112,8 @@ pub(super) struct Record {
     began_us: u64,
     /// The entries after this stamp are complete.
     pub(super) since: u64,
-    /// For writes and for expiries, the stamp up to which `upkeep` has left each key only its latest entry.
+    /// How far the background job `upkeep` has removed outdated entries, so that each key has only its latest. The
+    /// first stamp is for the entries of writes, and the second for those of expiries.
     tidied: [u64; 2],
 }
 
@@ -193,7 +194,8 @@ impl Ledger {
     /// Makes up a stamp for a key whose real entry may be lost, and which changed at some unknown time up to `stamp`.
     ///
     /// Successive calls with 100 return 100, 101, 102 and so on, but never more than a new stamp would be. The results
-    /// must differ because a page cannot end in the middle of entries with the same stamp.
+    /// differ because entries with the same stamp cannot be split over pages, so one page would have to hold them all.
+    /// As a side effect, each call uses up a new stamp.
     pub(super) fn estimate_stamp(&self, stamp: u64, now_us: u64) -> u64 {
         let offset = self.estimates.fetch_add(1, Ordering::Relaxed);
         stamp.saturating_add(offset).min(self.next_stamp(now_us))
@@ -241,10 +243,10 @@ impl LedgerState {
         }
     }
 
-    /// Declares this disk's entries up to `stamp` lost.
+    /// Declares this disk's entries up to `stamp` lost, so that readers do not rely on it for them.
     ///
-    /// This is for the rare disk whose stamps are far behind those of the other members. If it is at 50 and they are at
-    /// 900, a reader that has resumed after 900 has skipped all its entries so far.
+    /// This is for the rare disk whose stamps are far behind those of the other members. Say it is at 50, and they are
+    /// at 900. Readers resume after 900, and so may have skipped this disk's entries, although those still exist.
     pub(super) fn note_entries_lost_upto(&mut self, stamp: u64) {
         self.stamps.damaged_upto = self.stamps.damaged_upto.max(stamp);
         self.is_unsaved = true;
@@ -315,11 +317,12 @@ impl ChangeFeed<'_> {
             return;
         }
 
-        // The gap must reach beyond every position that a client may have. A disk that was restored from an old copy
-        // has forgotten its promises, so it goes as far ahead of its clock as a new disk does.
+        // The gap must reach beyond every stamp from which a client may resume. The stored promise does not ensure that
+        // on a disk that was restored from an old copy. So the gap goes as far ahead of the clock as a new disk's
+        // stamps.
         let at_us = self.core.clock.now_us().saturating_add(FIRST_AHEAD_US);
 
-        // If the ledger cannot be saved now, the next page saves it.
+        // If the ledger cannot be saved now, it is saved before the next page of the feed is served.
         let _ = self.note_loss(at_us, |state, stamp| {
             state.gaps.extend(buckets.into_iter().map(|bucket| (bucket, stamp)));
         });
@@ -362,7 +365,7 @@ impl ChangeFeed<'_> {
     /// bucket properties yet. With those, the server works out which buckets are affected, and calls `note_gaps`.
     pub(in crate::store) fn note_gap_of_unknown_buckets(&self) {
         if !self.core.buckets.rules().are_decided && self.may_have_readers() {
-            // If the ledger cannot be saved now, the next page saves it.
+            // If the ledger cannot be saved now, it is saved before the next page of the feed is served.
             let _ = self.note_loss(self.core.clock.now_us(), |state, stamp| state.stamps.gap_upto = stamp);
         }
     }

@@ -59,6 +59,8 @@ impl Registers<'_> {
     /// `planned` is the epoch with which the request was planned, and `mode` says whether the call may wait for the
     /// disk. `claim` returns the callback for the end of the local write, or `None` if the caller has given up.
     ///
+    /// Three errors tell the caller how to go on:
+    ///
     /// - `FirstTouch`: read the key from a majority, and call again.
     /// - [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority,
     ///   and call [`lead`](Self::lead).
@@ -76,10 +78,10 @@ impl Registers<'_> {
         core.check_space(proposal.required_space())?;
         let serving = core.serving()?;
 
-        // `admit` locks the key and reads its stored state. `access` holds the lock. It has two unrelated numbers:
+        // First, lock the key and check that the write is allowed. `admit` also reads the key's stored state. `access`
+        // holds the lock, and in `gate` the bucket's present properties. It has two unrelated numbers:
         //
-        // - `access.gate.generation()` is the bucket's, and rises when its mode changes. `gate` has all of the bucket's
-        //   present properties.
+        // - `access.gate.generation()` is the bucket's, and rises when its mode changes.
         // - `access.session.generation` is the storage engine's, and rises with each failed write.
         let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if let Some(change) = proposal.change() {
@@ -93,7 +95,7 @@ impl Registers<'_> {
         // thread.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
 
-        // A node that may have lost writes in this partition cannot lead until it is refilled.
+        // Second, check that this node leads. One that may have lost writes in this partition cannot, until a refill.
         if !core.recovery.eligibility.trusts_token_for_n(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);
         }
@@ -112,14 +114,15 @@ impl Registers<'_> {
 
         let local = LocalCopy::of(state, access.gate.generation())?;
 
-        // If a write has failed since the key was locked, it may have been the latest version of this key. The
-        // leadership has then ended.
+        // Rare: the engine has failed a write since the key was locked. `local` may be that write's version, which is
+        // then not stored. The leadership ends with such a failure.
         if core.engine.generation() != access.session.generation {
             return Err(StoreError::NotLeader(round));
         }
 
         let skips_majority = mutant("judges alone");
-        // The usual case: the local copy was written in this round, so no replica has a later version.
+        // Third, make sure of the latest version. Usually the local copy was written in this round, so no replica has a
+        // later one. Otherwise this is the key's *first touch* in the round, which needs the read from a majority.
         if local.round() == Some(round) || skips_majority {
             return core.decide(access, proposal, round, local, None, claim);
         }
@@ -152,6 +155,7 @@ impl StoreCore {
     ) -> Result<LeaderResponse, StoreError> {
         let skips_majority = mutant("judges alone");
         let knows_latest = first_touch.is_some() || local.round() == Some(round);
+        // `propose` calls this only in those two cases.
         assert!(
             knows_latest || skips_majority,
             "invariant: a leader decides on its own version, or on what a majority has told it (L2)"
@@ -181,7 +185,8 @@ impl StoreCore {
         // local write.
         let done = claim().ok_or(StoreError::GivenUp)?;
 
-        // A retry needs a new version even if it changes nothing:
+        // At a first touch, the leader's copy is *decided* (on a majority) if all consulted replicas hold exactly that.
+        // A request that changes nothing can then be answered at once. But a retry cannot, and needs a new version:
         //
         // 1. The first attempt of a conditional write reaches only one replica, and its response is lost.
         // 2. The retry consults the other replicas, and is answered that its condition has failed.
@@ -192,28 +197,28 @@ impl StoreCore {
 
         let next = match verdict {
             RegisterVerdict::Write(next) => next,
-            // A request that changes nothing may be answered only from a decided version. The four cases follow.
+            // A request that changes nothing may be answered only from a decided version. There are four cases.
             //
-            // First touch, and a majority holds exactly the leader's copy. That version is decided.
+            // 1. First touch, and a majority holds exactly the leader's copy. Nothing is left to do.
             RegisterVerdict::Keep(kept) if is_decided => {
                 done(Ok(()));
                 return Ok(LeaderResponse::decided(kept.outcome, local.envelope, round));
             }
-            // This leader has written the version in this round, but it may not have reached a majority yet. It is made
-            // durable here, and a majority has to confirm it. The response's `kept` is its dot, so that the replicas
-            // need not be sent the version again.
+            // 2. The usual case: this leader has written the version in this round, but it may not have reached a
+            //    majority yet. It is made durable here, and a majority has to confirm it. In this arm, `kept` is the
+            //    version's dot, which is all that the replicas need to be sent.
             RegisterVerdict::Keep(UnchangedRegister { outcome, .. }) if first_touch.is_none() => {
                 let kept = local.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
                 let object = self.make_durable(access, &proposal.key, proposal.durability(), local, done)?;
                 return Ok(LeaderResponse { outcome, object: Some(object), is_decided: false, kept, round });
             }
-            // First touch, and no replica in the majority has a version. So none was ever decided.
+            // 3. First touch, and no replica in the majority has a version. So none was ever decided.
             RegisterVerdict::Keep(kept) if current.register().is_none() && !has_earlier_attempt => {
                 done(Ok(()));
                 return Ok(LeaderResponse::decided(kept.outcome, None, round));
             }
-            // First touch, and the replicas differ or an earlier attempt may exist. The version is written again in
-            // this round, so that a majority gets it.
+            // 4. First touch, and the replicas differ or an earlier attempt may exist. The version is written again in
+            //    this round, so that a majority gets it.
             RegisterVerdict::Keep(kept) => kept.write_again(&current),
         };
 
@@ -232,7 +237,7 @@ impl StoreCore {
     /// - That of `current`. Normally the round ensures this. But replicas whose disks were restored from old copies
     ///   forget their promises, and can give the same round to two leaders (L7).
     ///
-    /// If the round has no such counter, this fails.
+    /// If one of those is from a later round, such as 6.2 in round 5, this fails with `Outvoted`.
     fn next_dot(&self, proposal: &LeaderRequest, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let key = &proposal.key;
         let serving = self.serving()?;
@@ -243,6 +248,7 @@ impl StoreCore {
         let sequence = serving.rounds.next_sequence(group, round, stable_counter.max(current_counter))?;
 
         let dot = round.dot(sequence);
+        // Both assertions follow from `next_sequence`, which returns a number of this round above both counters.
         assert_eq!(Round::of(dot), round, "invariant: a leader writes only in the round that it was promised (S8)");
 
         let may_descend = mutant("writes below reaped registers");

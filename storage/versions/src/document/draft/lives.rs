@@ -18,12 +18,16 @@
 //! In the example, Bob's head begins at 10:01 and claims only his write. The old head, which expires at 10:00, claims
 //! the old fields. As long as B keeps both, it can show either life.
 //!
-//! A write that leaves the TTL alone, such as a patch, repeats it in its head. That must not keep alive a TTL that a
-//! concurrent write has ended. So a write that sets a TTL also adds a small entry, the *TTL mark*. A repeated TTL
-//! counts only while its mark exists, and removing the mark ends it in all heads.
+//! A write that leaves the TTL alone, such as a patch, repeats the TTL in its head. But a concurrent write may have
+//! renewed or deleted the document, and the repeated TTL must then not count. So a write that sets a TTL also adds a
+//! small entry, the *TTL mark*, which the next such write or a delete removes. A repeated TTL counts only while its
+//! mark exists.
 //!
 //! These are methods of `Draft`, a document while a write changes it. Every write calls `remove_obsolete_entries` and
-//! `add_head`. They use these fields:
+//! `add_head`. If the key has never expired, the first only removes the old heads, and the second adds the new one.
+//! Everything about ended or uncertain lives is for the rare key that is written again after its expiry.
+//!
+//! The methods use these fields:
 //!
 //! | field | meaning |
 //! |---|---|
@@ -43,11 +47,9 @@ use crate::document::life::EndedLife;
 use crate::document::{Action, merge, path};
 use crate::{CausalContext, Dot};
 
-/// How many ended lives a node keeps if it cannot read a quorum. It keeps the oldest ones, because only those can be
-/// known to other replicas.
+/// How many ended lives a node keeps if it cannot read a quorum (see `uncertain_lives`).
 const ENDED_WITHOUT_QUORUM_MAX: usize = 16;
-/// How many ended lives a node keeps if it has read a quorum, in case an absent replica has renewed them. It keeps the
-/// latest ones.
+/// How many ended lives a node keeps if it has read a quorum.
 const ENDED_MAX: usize = 2;
 
 impl<'a> Draft<'a> {
@@ -107,11 +109,11 @@ impl<'a> Draft<'a> {
     /// If the entry went now, its removal would spread to the other replicas. Should one of them have a head that
     /// claims it, that life would lack a field that no client has removed.
     fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
-        // Before cluster version 8, heads have no lineage, and `life.since` is set. Such a head claims all writes from
-        // the counter `since` on, so an unclaimed entry is simply older than the document, and can go.
-        //
-        // If all heads list their writes, the head that lists this one may not have arrived. That is ruled out once
+        // If every head lists its writes, the head that lists this one may still be on its way. That is ruled out once
         // every replica has seen the write (`is_stable`).
+        //
+        // Compatibility: a head from before cluster version 8 has no such list, and sets `life.since`. It claims all
+        // writes from that counter on. An unclaimed entry is then simply older than the document, and can go.
         let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
@@ -125,12 +127,16 @@ impl<'a> Draft<'a> {
             return Vec::new();
         }
 
-        // All replicas have seen every TTL that was set before `agreed_us`. A renewal is set before the expiry, so none
-        // can still turn up for a life that had expired by then.
+        // All replicas have seen every TTL that was set before `agreed_us`, say 11:00. A life that expired at 10:00
+        // could only have been renewed before 10:00, so this replica would know of that. Such a life has certainly
+        // ended.
         let uncertain = self.life.ended.iter().filter(|ended| ended.expired_us > self.footing.agreed_us);
-        // A key with a short TTL can have many such lives, so their number is limited. A node that has read a quorum
-        // keeps the latest few, in case an absent replica has renewed them. A node without a quorum keeps more, and the
-        // oldest ones, because only those can be known to other replicas.
+        // A key with a short TTL can have many uncertain lives, so their number is limited:
+        //
+        // - A node that has read a quorum knows every acknowledged renewal. It keeps only the latest few lives, in case
+        //   an absent replica has renewed them.
+        // - A node without a quorum may be cut off, and keeps more. It keeps the oldest ones, because the other
+        //   replicas can have renewed only a life that began before it was cut off.
         if self.footing.has_quorum {
             uncertain.rev().take(ENDED_MAX).collect()
         } else {
@@ -138,8 +144,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether the entry is an expired value that stays, although the write gives its field a new value. That happens
-    /// only on a node that could not read a quorum, and so may have missed a renewal:
+    /// Rare: whether the entry is an expired value that stays, although the write gives its field a new value. That
+    /// happens only on a node that could not read a quorum, and so may have missed a renewal:
     ///
     /// 1. An absent replica renews `{"count":1,"price":3}`. Here the document expires.
     /// 2. Ann patches `price`, which creates a new document, and then deletes that document.
@@ -161,12 +167,13 @@ impl<'a> Draft<'a> {
         entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
-    /// The expired objects that the write must leave alone, because it would *tear* them.
+    /// Rare: the paths of the expired JSON objects that the write must not remove, because it would *tear* them, that
+    /// is, leave only a part of them (D5).
     ///
-    /// A PUT writes only the members that it changes. Say Ann's PUT has changed only `count` in
-    /// `{"count":1,"price":3}`, and Bob removes the object without having seen her PUT. He removes only what he has
-    /// seen, which would leave just her `count`. That matters even after the expiry, because an absent replica may have
-    /// renewed the document (D5).
+    /// 1. Ann PUTs `{"count":2,"price":3}`. She has changed only `count`, so her write stores only that member.
+    /// 2. The document expires here, but an absent replica has renewed it.
+    /// 3. Bob removes the object without having seen Ann's PUT. He removes only what he has seen, which is `price`.
+    /// 4. Once the renewal arrives, readers would get `{"count":2}`, which no client has written.
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
         let is_kept_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
         let would_be_removed = |entry: &Entry<'_>| is_kept_expired(entry) && self.has_seen(entry);
@@ -193,9 +200,14 @@ impl<'a> Draft<'a> {
         let is_deletion = !keeps_field && !self.added.iter().any(|entry| entry.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
 
-        // The TTL becomes shorter if the old one would still run at the new expiry time. That is a risk for counters: a
-        // replica that still goes by the old TTL could add 1 to a total of 10 after the expiry, and the next life would
-        // show 11. So `update_endings` then notes the present totals, which are subtracted after the expiry.
+        // The write shortens the TTL if the old one would still run at the new expiry time. That is a risk for
+        // counters:
+        //
+        // 1. A counter is at 10, and this write moves its expiry from 11:00 to 10:00.
+        // 2. At 10:30, a replica that has missed the write adds 1, and stores the total 11.
+        // 3. That increment belongs to a new life, which must show 1.
+        //
+        // So `update_endings` then adds entries that note the present totals, to be subtracted after the expiry.
         let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && shortens_ttl);
 
@@ -252,10 +264,13 @@ impl<'a> Draft<'a> {
         let author = self.author;
         let mut previous = writes.highest(author.dot.actor);
 
-        // Add the counters above `after`, up to that of the head. If the instance last wrote with counter 5 and now
-        // takes 9 and 10, that is 6 to 10, which keeps its counters in one range. A first write adds only its own two.
+        // Add this write to `writes`, as the range of counters above `after` and up to that of the head. Say the write
+        // has the counters 9 and 10:
         //
-        // A fallback may have removed its writes up to `knows_after` from the row, so the range must not claim those.
+        // - The instance's first write in this life adds just 9 and 10.
+        // - If the instance last wrote with 5, this adds 6 to 10, so that all its counters form one range.
+        // - But a fallback may have delivered and forgotten its writes up to `knows_after`, say 7. The range must not
+        //   claim writes that it does not know, so this adds 8 to 10.
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
 
@@ -288,8 +303,9 @@ impl<'a> Draft<'a> {
         // A write to an existing document starts from its span. Any other write begins a new life, no earlier than the
         // last expiry (`earliest_us`).
         //
-        // The new life starts with the old `set_at`, not with the present time. A patch may only seem to create the
-        // document, because this replica has missed it. The TTL of the existing document must then win.
+        // The new life starts with the old `set_at`, not with the present time. Say a patch seems to create the
+        // document only because this replica has missed it. With the present time, its TTL would win against the real
+        // document's.
         let mut span = if self.is_alive {
             self.life.span
         } else {
@@ -318,9 +334,11 @@ impl<'a> Draft<'a> {
 
     /// The span for the head of a write that leaves no field, such as a delete.
     ///
-    /// It has no expiry, and only passes two times on to the next life. `set_at` is the time of the delete, so that no
-    /// TTL from before it counts there. If there was no document to delete, it stays as it was. `born_us` is the last
-    /// expiry before the delete.
+    /// It has no expiry, and only passes two times on to the next life:
+    ///
+    /// - `set_at` becomes the time of the delete, so that no TTL from before the delete counts in the next life. If
+    ///   there was no document to delete, `set_at` is not changed.
+    /// - `born_us` is, despite its name, the last expiry before the delete. The next life begins no earlier.
     fn span_of_deletion(&self) -> LifeSpan {
         let last_set_at = self.last_set_at();
         let set_at = if self.is_alive { self.author.now_us.max(last_set_at.saturating_add(1)) } else { last_set_at };

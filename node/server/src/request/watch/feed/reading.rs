@@ -21,7 +21,16 @@
 //! - A replica was refilled, and too few others respond. The round is repeated with the rows of the refill (`copies`).
 //! - A replica is away. It may have a write under an earlier stamp than the others, and a client that resumes may reach
 //!   only that replica. So the id *lags* behind what has been read, by the time that a write can take to reach its
-//!   replicas (`write_span_us`): with 500 read and a span of 30, the id is 470.
+//!   replicas (`write_span_us`).
+//!
+//! For example, say A and B were read up to 520 and 500, C is away, and that time is 30. The reader then has:
+//!
+//! ```text
+//! floor       520          the highest stamp seen, sent with the next requests
+//! positions   520 and 500  where the next pages of A and B begin
+//! read_upto   500          the lowest of those
+//! id_stamp    470          the id for clients. With C present, it would equal read_upto.
+//! ```
 //!
 //! A reader covers one *scope*: a whole bucket or one partition of it. One reader serves all live watchers of a scope,
 //! and each client that resumes has its own.
@@ -80,8 +89,8 @@ pub(super) struct FeedReader {
     prefix: String,
     /// When the bucket's feed was last turned on. An id from before that is invalid.
     began_us: u64,
-    /// The point after which the client wants changes: where it has resumed, or the last gap. It can lie between two
-    /// changes with the same stamp, and the reader returns both, so the caller must skip the first.
+    /// The exact point after which the client wants changes: where it has resumed, or the last gap. It can lie between
+    /// two changes with the same stamp. The reader returns both, and its caller skips the first.
     start: ChangePosition,
     /// The stamp of the id with which the client resumed, or of the last gap. The caller gives out no id below it, even
     /// while ids lag.
@@ -99,11 +108,12 @@ pub(super) struct FeedReader {
     /// The highest stamp seen, leaving out members whose clocks are far ahead. Every member is asked to give its new
     /// entries higher stamps, so that the id can advance to here without missing any.
     floor: u64,
-    /// Like `floor`, but from the last round only, and 0 unless most members responded.
+    /// A second floor, which members follow without limit. It is the highest stamp of the last round, if most members
+    /// responded, and otherwise 0.
     ///
     /// A member follows `floor` at most a minute (`DRIFT_US_MAX`) beyond its own clock, so that one wrong clock does
-    /// not spread. It follows `agreed` without limit. Suppose that the clocks are set back by an hour: stamps never
-    /// decrease, so most disks stay an hour ahead, and only `agreed` lets a new disk catch up with them.
+    /// not spread. But suppose that all clocks are set back by an hour. Stamps never decrease, so most disks stay an
+    /// hour ahead, and only `agreed` lets a new disk catch up with them.
     agreed: u64,
     /// The members that have not responded. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
@@ -188,9 +198,10 @@ impl FeedReader {
             return None;
         }
 
-        // The id is the floor, less the lag if a replica is away. But the lag must not take it into a time for which
-        // changes are missing, or resuming from it would be a gap. A page reports two such times: up to `since`, this
-        // one disk may lack its entries, and up to `gap_upto`, all replicas of some keys may have lost writes.
+        // The id is the floor, less the lag if a replica is away. But resuming from before a loss would be a gap, so
+        // the lag stops at `lost_upto`. With a floor of 500, a lag of 30 and a loss up to 490, the id is 490. A page
+        // reports two losses: its disk may lack entries up to `since`, and all replicas may have lost writes up to
+        // `gap_upto`.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
         self.id_stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
@@ -208,11 +219,14 @@ impl FeedReader {
     /// Positions the reader where a client resumes, and reads the first round.
     pub(super) async fn begin_after(&mut self, position: WatchPosition) -> Option<FeedRound> {
         let (view, retention) = self.view_and_retention()?;
+        // This round only collects the members' present stamps.
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
-        // A *point* is a decoded id: a stamp, and a place among the changes with that stamp. It is invalid if it is
-        // older than the retention (`after(0)` is its length in µs). It is also invalid if it is ahead of all members:
-        // it is then from another cluster, or from before their disks were restored.
+        // A *point* is a decoded id: a stamp, and a place among the changes with that stamp. It is invalid in two
+        // cases:
+        //
+        // - It is older than the retention, whose length in µs is `retention.after(0)`.
+        // - It is ahead of all members. It is then from another cluster, or from before their disks were restored.
         let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
         let is_valid =
             |point: &ChangePosition| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
@@ -224,8 +238,9 @@ impl FeedReader {
         self.first_stamp = point.stamp;
         self.start = point;
 
-        // While the id lags, the client also has a *cursor*, the exact point that it has reached. Resuming from there
-        // spares it the repeats, but is safe only if the same members respond as when the cursor was made.
+        // Rare: while the id lags, say at 470, the client also has a *cursor*, the exact point that it has reached, say
+        // 500. Resuming from 500 spares it the repeats. But that is safe only if the same members respond as then: a
+        // replica that has returned since may have changes between 470 and 500 that the client has not got.
         if let Some(cursor) = position.cursor
             && cursor.members == hash_of_responders(&pages)
             && is_valid(&cursor.point)
@@ -364,8 +379,8 @@ impl FeedReader {
         Members { replicas, outsiders }
     }
 
-    /// The highest `since` among the members that have no keys of the scope and respond soon. A disk's feed is complete
-    /// only after that stamp.
+    /// The stamp after which the feeds of the *outsiders* are complete: the members that have no keys of the scope. It
+    /// is the highest `since` among those that respond soon.
     ///
     /// The first id must not be lower. The bucket may move to such a member, and an id from before its `since` would
     /// then look as if the member had lost entries.

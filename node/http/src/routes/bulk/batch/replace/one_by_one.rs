@@ -20,8 +20,8 @@
 //! | `context` | the client | what its next write will replace | A and B |
 //!
 //! The rest deals with a batch that is retried under its `Idempotency-Key`. Each version is then a write with its own
-//! id, which the replicas recognise by a *receipt*. The result's `citations` are such receipts. They travel in the
-//! client's token, so that a late retry of a version that the client has replaced is recognised too.
+//! id, and leaves a *receipt* by which the replicas recognise its retry. A retry must not replace anything: the key
+//! holds either the line's first attempt, or what other clients have written since.
 
 use rondo_coordinator::Outcome;
 use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot};
@@ -63,26 +63,25 @@ pub(super) async fn write(
         let write = line.prepare_write(state, request, index).await.map_err(with_outcome)?;
         let mut written = carry_out(state, write, timing).await.map_err(with_outcome)?.answer;
 
-        // A rare case, in which the line is a retry although the read saw no sign of that:
+        // With an `Idempotency-Key`, the line can be a retry although the read saw no sign of that. It is rare:
         //
         // 1. The first attempt stores A on one replica only. Another client then writes X.
-        // 2. The retry's read finds X, but misses A. So the write of A has a context that covers X.
-        // 3. That replica recognises the retry, and replaces nothing. X still exists.
+        // 2. The retry's read finds X, but misses A. So it writes A with a context that covers X.
+        // 3. The replica that has A recognises the retry, and replaces nothing. X still exists.
+        // 4. If the client got a context that covers X, its next write would replace X, which it has never seen.
         //
-        // The client has not seen X, so the context of the result must not cover it. This case cannot be told from a
-        // first attempt, so the old versions are always taken out.
+        // This cannot be told from a first attempt. So what the read has found is always taken out of the context.
         let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
-        // This does not apply to a bucket of documents, for which `can_edit` is true. `withhold` takes a version out of
-        // the context.
+        // Buckets of documents (`can_edit`) are left out, because there `withhold` would clear the whole context. For
+        // plain values, it takes only the one version out of `written.context`.
         if may_be_unnoticed_retry && !request.can_edit() {
             for version in &old_object.siblings {
                 old_object.withhold(version.dot, &mut written.context);
             }
         }
 
-        // With an `Idempotency-Key`, or in a bucket of documents, only the first write replaces the old versions: B
-        // gets an empty context. Otherwise B repeats the context that covers X. Neither covers A, so A stays in both
-        // cases.
+        // This sets the context for the next version, B. It is empty with an `Idempotency-Key` or in a bucket of
+        // documents, and otherwise still covers X. Neither covers A, so B becomes A's sibling in both cases.
         if has_idempotency_key || request.bucket.holds_documents() {
             write_context = CausalContext::default();
         }
@@ -94,6 +93,8 @@ pub(super) async fn write(
         }
         dots.push(written.dot);
         context.join(&written.context);
+        // *Citations* are receipts that travel in the client's context token. With them, its next write also replaces
+        // a late retry of these versions. `with` adds those of the earlier versions.
         citations = answer_citations(state, request, &written).with(&citations.0);
     }
 
