@@ -161,7 +161,7 @@ fn an_id_that_the_change_feeds_do_not_reach_is_a_gap() {
 
 #[test]
 fn a_restore_is_writes_in_the_same_cluster_and_a_gap_in_another() {
-    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    let old = Cluster::start(1);
     let mut follower = Follower::begin(&old[0], "b", json!({}));
     put(&old[0], "b", "k");
     let folder = old.directory().join("backups");
@@ -172,8 +172,19 @@ fn a_restore_is_writes_in_the_same_cluster_and_a_gap_in_another() {
     assert_eq!(follower.changes(&old[0]), ["delete k"]);
     run("restore", &old[0]);
     assert_eq!(follower.clone().changes(&old[0]), ["put k"]);
-    run("restore", &new[0]);
-    assert_eq!(new[0].get("/v1/buckets/b").json()["keep_changes"], 604_800);
+
+    // A feed recognises its ids by their last three digits. It uses 16 of those 1,000 values, which depend on the time
+    // when it began. If the old id happens to have one of them, take another cluster.
+    let last_digits = |id: &str| id.parse::<u64>().unwrap() % 1_000;
+    let new = eventually(SOON, "a feed with other ids", || {
+        let new = Cluster::start(1);
+        run("restore", &new[0]);
+        assert_eq!(new[0].get("/v1/buckets/b").json()["keep_changes"], 604_800);
+
+        let new_id = Follower::begin(&new[0], "b", json!({})).id;
+        let distance = (last_digits(&follower.id) + 1_000 - last_digits(&new_id)) % 1_000;
+        if distance < 16 { Err(format!("{new_id} is like {}", follower.id)) } else { Ok(new) }
+    });
     assert_eq!(follower.changes(&new[0]), ["gap"]);
 }
 

@@ -185,6 +185,8 @@ fn the_cost_is_that_of_the_difference() {
     assert!(rate < 5.0 * 1_024.0 && idle == 0);
 
     assert_eq!(cluster[2].terminate().code(), Some(0));
+    // While the node seems to be up, writes are sent to it, and one could still arrive after its restart.
+    cluster.settled(&[0, 1], "degraded");
     let differing: Vec<String> = (0..100).map(|number| format!("k-{}", number * (count / 100))).collect();
     let value = "w".repeat(1_024);
     differing.iter().for_each(|key| put(&cluster, 0, key, &value, 2));
