@@ -4,9 +4,15 @@
 //! describes the sender and lists the addresses of the candidates that the sender knows, so nodes that share a seed
 //! soon know each other. A node that already belongs to a cluster responds with a description of that cluster.
 //!
-//! The introduction is the type `Candidates`. Its `options` are the bootstrap settings that all initial members must
-//! share, and are `None` for a node that only waits to join. `formed` is the id of an existing cluster that the sender
-//! has heard of. This file also describes, for the operator, why the known candidates cannot form a cluster.
+//! For example, B and C both have only the seed A:
+//!
+//! 1. B introduces itself to A, which responds with its own introduction. Each now has the other in `candidates`.
+//! 2. C introduces itself to A, whose response lists B. C has only heard of B, and puts it in `indirect_candidates`.
+//! 3. In the next round, C introduces itself to B too. Each now has the other in `candidates`.
+//!
+//! An introduction has the type `Candidates`, whereas a `Candidate` is what this node remembers of one sender.
+//!
+//! This file also describes, for the operator, why the known candidates cannot form a cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +34,11 @@ impl Bootstrap {
         Message::Introduce(self.introduction())
     }
 
-    /// This node's introduction.
+    /// This node's introduction. Besides this node and the candidates that it knows, it has:
+    ///
+    /// - `options`: the bootstrap settings that all initial members must share. `None` if this node only waits to join.
+    /// - `formed`: the id of an existing cluster that this node has heard of. A node that hears of one forms no other.
+    /// - `version`: the highest cluster version with which this node would form a cluster.
     pub(super) fn introduction(&self) -> Candidates {
         Candidates {
             this: self.this.clone(),
@@ -42,6 +52,7 @@ impl Bootstrap {
     /// Remembers the sender of an introduction, and the candidates and the cluster that it has heard of.
     pub(super) fn note_candidates(&mut self, from: NodeId, introduction: Candidates, now: Duration) {
         let info = introduction.this;
+        // Ignore an introduction that describes another node than its sender, or that this node has sent to itself.
         if info.id != from || from == self.this.id {
             return;
         }
@@ -50,8 +61,8 @@ impl Bootstrap {
             self.existing_cluster = introduction.formed;
         }
 
-        // `indirect_candidates` has the nodes that this node has only heard of, and `candidates` those that have
-        // introduced themselves. Both tables are bounded (G6). A full table still updates the nodes that it has.
+        // The nodes that the sender knows go into `indirect_candidates`, and the sender itself into `candidates`. Both
+        // tables are bounded (G6): a full one accepts no new node, but still updates the nodes that it has.
         for CandidateAddress { node, peer_addr, .. } in introduction.known {
             let fits = self.indirect_candidates.len() < CANDIDATES_MAX || self.indirect_candidates.contains_key(&node);
             if fits && node != self.this.id {
@@ -72,7 +83,8 @@ impl Bootstrap {
         std::iter::once(&self.this).chain(candidates)
     }
 
-    /// Why the known candidates cannot bootstrap a cluster together, as text for `waiting_for`.
+    /// Why the known candidates cannot bootstrap a cluster together, as text for `/readyz` and the log. It names what
+    /// this node is waiting for, such as "a unique name".
     pub(super) fn obstacle(&self) -> Option<String> {
         self.duplicate_name().or_else(|| self.mismatched_settings())
     }

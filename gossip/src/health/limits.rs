@@ -2,8 +2,22 @@
 //! notices.
 //!
 //! The monitor judges this node's disk and process, its peers, and the network paths to them. A node that cannot write
-//! in time *steps down*: it lets other replicas coordinate writes and lead keys. Each section below explains its own
-//! terms.
+//! in time *steps down*: it lets other replicas coordinate writes and lead keys.
+//!
+//! These are the states that the limits define:
+//!
+//! ```text
+//! subject        state      meaning
+//! this disk      slow       its syncs take 16 times as long as those of peers; the node steps down
+//!                stuck      it is slow, and its syncs take at least 1 s
+//! this process   paused     it does not run, for example because of a CPU limit
+//! a peer         stalled    it is silent while other peers answer
+//!                sluggish   it answers, but its writes take 6 times as long as those of every other peer
+//! a path         narrow     it loses large packets, but delivers small ones
+//! ```
+//!
+//! The status also reports on this disk and this process by absolute limits, which involve no peer. The names of those
+//! limits use `SLOW` and `STALLED` in another sense, which their section explains.
 
 use std::time::Duration;
 
@@ -38,12 +52,12 @@ impl Limits {
     }
 }
 
-// Checks
+// Checks: in each, the monitor evaluates the latest measurements
 
 /// The time between two checks. It is half of the period in which Linux enforces a CPU limit, so that the timer cannot
 /// miss the throttling.
 pub const TICK: Duration = Duration::from_millis(50);
-/// The time between two checks while requests wait for the verdict.
+/// The time between two checks while the monitor has doubts about a peer or the disk.
 pub const ALERT_INTERVAL: Duration = Duration::from_millis(10);
 /// The deadline of a *probe*, a small request that measures a peer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,13 +68,14 @@ pub(super) const WITNESSES: usize = 3;
 
 /// A shorter pause is normal on a busy machine, and is not added to the total of pauses.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(35);
-/// The longest time, in seconds, that a client's request is assumed to be on its way while this process is not paused.
-/// The client libraries give up on an attempt sooner.
+/// The longest time, in seconds, that a client's request is assumed to take to get here, not counting pauses. The node
+/// needs this bound to tell how old a retry can be. The client libraries give up on an attempt sooner.
 pub(super) const TRANSIT_SECONDS: usize = 10;
 
 // This disk, compared with those of the peers
 
-/// A disk becomes slow when a sync takes this many times as long as at the witnesses. Equal disks vary a lot.
+/// A disk becomes slow when a sync takes this many times as long as at the witnesses. The factor is high because
+/// equal disks vary a lot.
 pub(super) const SLOW_FACTOR: u32 = 16;
 /// The lower factor, which replaces `SLOW_FACTOR` in two cases:
 ///
@@ -78,13 +93,16 @@ pub(super) const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
 
 // This disk and this process, by absolute limits
+//
+// These tell the operator of trouble even if all nodes have it. A sync or a pause is *long* if it takes at least
+// `Limits::long_delay`.
 
 /// The counters of syncs and pauses are read about once a second, and this many of the intervals are evaluated. So the
 /// status shows a problem for at most that long after its cause has gone.
 pub(super) const INTERVALS_MAX: usize = 10;
 /// A sync or a pause of this length is long enough for clients to notice.
 const LONG_DELAY_MIN: Duration = Duration::from_millis(100);
-/// A disk is slow if its long syncs add up to this.
+/// The status reports a disk as slow if its long syncs in the evaluated intervals add up to this.
 pub(super) const SLOW_TOTAL: Duration = Duration::from_secs(1);
 /// A disk hangs if one call takes this long.
 pub(super) const HUNG_AFTER: Duration = Duration::from_secs(5);

@@ -8,14 +8,18 @@
 //! 2. One byte for the cluster version of the topology, if there is one.
 //! 3. The later parts of that topology, each encoded with postcard. Empty parts at the end are left out.
 //!
-//! If all of the versions are the first cluster version, the trailer is empty.
-//!
 //! The later parts are:
 //!
 //! - the *former members*, which have left or were removed;
 //! - the replica slots (`places`);
 //! - the *losses*, which record the recoveries that gave up a majority of a partition's replicas;
 //! - the *compatibility*, which says whether clients still get the results of an earlier release after an upgrade.
+//!
+//! For example, an `Admitted` has both a bootstrap record and a topology. If the cluster was formed at version 8, is
+//! now at 9, and has replica slots but no other later part, the trailer is `8, 9, <empty list>, <replica slots>`.
+//!
+//! If all versions in the message are the first cluster version, that of release 0.1.0, the trailer is empty. A
+//! topology of that version has no later parts.
 
 use rondo_ring::regions::region_of;
 use rondo_ring::{ClusterVersion, Topology};
@@ -26,13 +30,13 @@ use crate::consensus::decisions::{DecisionRequest, DecisionResponse};
 
 impl Message {
     /// Whether release 0.1.0 may read this message and ignore its trailer. A node needs these messages to find its
-    /// cluster, and stores nothing of them.
+    /// cluster, and stores nothing of them. Any other message with a trailer gets a format byte that 0.1.0 refuses.
     pub(super) fn is_for_every_release(&self) -> bool {
         matches!(self, Self::Introduce(_) | Self::Formed(_) | Self::Join(..))
     }
 
-    /// Whether a node with a region asks to join. `Message::encode` marks such a request, so that releases without
-    /// regions refuse it.
+    /// Whether a node with a region asks to join. `Message::encode` gives such a request a format byte of its own, so
+    /// that releases without regions refuse it.
     pub(super) fn joins_a_region(&self) -> bool {
         matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
     }
@@ -125,7 +129,8 @@ fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
     let losses = topology.losses();
     let compatibility = topology.compatibility();
 
-    // Below the cluster version `COMPATIBILITY`, it is not sent, because the version itself implies it.
+    // `is_current` means that clients get no results of an earlier release, which counts as empty. Below the cluster
+    // version `COMPATIBILITY`, this part is never sent, because the version itself implies it.
     let has_compatibility = topology.cluster_version() >= ClusterVersion::COMPATIBILITY && !compatibility.is_current();
 
     let written = if has_compatibility {
@@ -145,6 +150,7 @@ fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
 /// Decodes what [`append_later_parts`] has encoded, as far as the topology's cluster version has these parts.
 fn read_later_parts(topology: &mut Topology, bytes: &[u8]) -> Result<(), MessageError> {
     let version = topology.cluster_version();
+    // Former members and replica slots came with the same cluster version. Below it, every part is read as empty.
     let mut rest = if version >= ClusterVersion::FORMER_MEMBERS { bytes } else { &[] };
 
     topology.set_former_members(take_part(&mut rest)?);

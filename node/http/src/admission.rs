@@ -10,8 +10,11 @@
 //! - [`backlog`] refuses a request that would probably miss its timeout, given how fast the node is at present.
 //! - A bucket or an access token can have a limit on its requests per second.
 //!
-//! Once a handler knows the bucket, it also calls `HttpState::admit_to`, which checks that the bucket can serve
-//! requests at all. A `Problem` is an error response.
+//! For example, a GET holds a `Request` permit from its arrival, a `Download` and a `Read` permit while it waits for
+//! the replicas, and a `Response` permit until its value has been sent.
+//!
+//! `admit_to` and `admit_to_key` are a separate check, which a handler makes once it knows the bucket. They return no
+//! permit, and can also fail because the bucket serves no requests at all. A `Problem` is an error response.
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
@@ -60,8 +63,8 @@ pub(crate) enum Class<'a> {
     BucketRate(&'a str, &'a RateLimits),
     /// A body that is about to be read. Its permit begins at zero bytes, and is raised with [`Permit::grow_to`].
     Upload,
-    /// The value that a GET is about to wait for. Its size is estimated from the client's recent GETs, for which the
-    /// present time is needed.
+    /// The value that a GET is about to wait for. Its size is not known yet, and is estimated from the client's recent
+    /// GETs. `Now` is the time at which the request began.
     Download(Now),
     /// Values that wait to be sent.
     Response(usize),
@@ -84,13 +87,14 @@ pub(crate) enum Permit {
     /// Counts against no limit.
     #[default]
     Free,
-    /// A part of one fixed limit.
+    /// A part of one fixed limit: one request, or a number of bytes.
     Held(HeldShare),
     /// A listing counts against the limits on both listings and requests.
     Listing { _listing: HeldShare, _request: HeldShare },
-    /// A request that the coordinator is working on.
+    /// A request that the coordinator is working on. Reads, writes, transactions and pages each have a backlog.
     InBacklog(Admitted),
-    /// A part of the *memory budget*, the bytes that requests reserve before they handle large data.
+    /// A part of the *memory budget*, the bytes that requests reserve before they handle large data. `admit` never
+    /// returns this. Handlers wrap a reservation in it, so that they can `attach` it to a response.
     Reserved(Arc<Reservation>),
 }
 
@@ -125,6 +129,7 @@ impl HttpState {
 
             Class::Upload => hold(LimitedResource::UploadBytes, 0),
             Class::Download(now) => match limits.expected_read(client, now) {
+                // The client has read no large value recently.
                 0 => Ok(Permit::Free),
                 bytes => hold(LimitedResource::ReadBytes, bytes),
             },
@@ -139,6 +144,7 @@ impl HttpState {
 
             Class::Read(work) => enter_backlog(&self.reads, work, client),
             Class::Write(work) => {
+                // The 429 also tells the client that the write was not applied.
                 enter_backlog(&self.shared.writes, work, client).map_err(|refused| refused.outcome(Outcome::NotApplied))
             }
             Class::Transaction(work) => enter_backlog(&self.shared.transactions, work, client),
@@ -186,6 +192,7 @@ impl HttpState {
         self.service().count_operation(bucket, key, client.token_name());
 
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
+        // A bucket's rate limit is the same for all clients, so `ANYONE` is only a placeholder.
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;
         Ok(Some(rate))
     }

@@ -2,7 +2,12 @@
 //!
 //! A node *seals* a context into a token for the `Rondo-Context` header of a response, and *opens* the token when a
 //! later write brings it back. A write replaces the versions that its context covers, so tokens are authenticated and
-//! tied to their key.
+//! tied to their object's `Key`. A token is these bytes in base64url, without padding:
+//!
+//! ```text
+//! format (1) | hash of the Key (8) | [varint length | extra bytes] | context | MAC (16)
+//! \________________________________ signed _______________________________/
+//! ```
 //!
 //! A token can carry extra bytes beside the context, which this file does not interpret. For a document they are its
 //! *seen fields*: hashes of the values that the client has read. For any other object they are cited receipts. The code
@@ -35,7 +40,7 @@ const VERSION: u8 = 1;
 /// [seen fields](super::Object::seen_fields), or of another object's [citations](super::Object::citations).
 const VERSION_WITH_SEEN_FIELDS: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
-/// Room for a token with a few ranges. A longer one makes its buffer grow.
+/// Room for a token with a typical context. A longer one makes its buffer grow.
 const USUAL_BYTES: usize = 128;
 const MAC_BYTES: usize = 16;
 /// The format version and the hash of the key.
@@ -43,19 +48,18 @@ const HEAD_BYTES: usize = 1 + KEY_HASH_BYTES;
 /// The number of bytes in 4,096 characters of base64.
 const BYTES_MAX: usize = ContextTokens::CHARS_MAX / 4 * 3;
 
-/// Makes and checks context tokens. A token is the base64url form, without padding, of: version, 8 bytes of a keyed
-/// hash of the row key, the context, and 16 bytes of a keyed BLAKE3 hash over all of that.
+/// Makes and checks context tokens. The MAC and the hash of the `Key` are both keyed BLAKE3 hashes.
 ///
-/// The authenticated part includes the hash of the key. A token of another key can thus be distinguished from a forged
-/// one. Both are rejected.
+/// The hash of the `Key` is a field of its own, so that a genuine token of another object (`Foreign`) can be
+/// distinguished from a forged one. Both are rejected.
 #[derive(Clone)]
 pub struct ContextTokens {
-    /// The key that authenticates tokens.
+    /// The secret for the MAC.
     secret: [u8; 32],
-    /// The key that hashes row keys. It differs from `secret`, so that no row key can be chosen whose hash
+    /// The secret for the hash of the `Key`. It differs from `secret`, so that no `Key` can be chosen whose hash
     /// authenticates a token.
     key_secret: [u8; 32],
-    /// The keys of another cluster secret, whose tokens are accepted as well.
+    /// Set only while the cluster changes its secret. Tokens made with that other secret are accepted as well.
     other: Option<Box<Self>>,
 }
 
@@ -82,7 +86,7 @@ impl ContextTokens {
     /// siblings.
     pub const CONTEXT_BYTES_MAX: usize = BYTES_MAX - HEAD_BYTES - MAC_BYTES;
 
-    /// Derives both keys from the cluster's secret and id, so that all nodes of a cluster make and accept the same
+    /// Derives both secrets from the cluster's secret and id, so that all nodes of a cluster make and accept the same
     /// tokens.
     pub fn new(cluster_secret: &[u8], cluster_id: u128) -> Self {
         let material = [cluster_secret, &cluster_id.to_le_bytes()].concat();
@@ -100,17 +104,18 @@ impl ContextTokens {
     }
 
     /// Makes the token for a response, at most 4,096 characters. A context above
-    /// [`CONTEXT_BYTES_MAX`](Self::CONTEXT_BYTES_MAX) is cut to its newest ranges. The client then counts as having
-    /// seen less, which can leave an extra sibling but never loses a write.
+    /// [`CONTEXT_BYTES_MAX`](Self::CONTEXT_BYTES_MAX) is cut to its newest ranges of dots. The client then counts as
+    /// having seen less, which can leave an extra sibling but never loses a write.
     pub fn seal(&self, key: &Key, context: &CausalContext) -> String {
         if !context.fits() {
+            // Rare. `[]` means that no dots are preferred over the newest ones.
             return self.seal(key, &context.clone().fitted([]));
         }
         self.encode_and_sign(key, context, &[])
     }
 
-    /// Like [`seal`](Self::seal), with the [seen fields](super::Object::seen_fields) of a document if there is room for
-    /// both.
+    /// Like [`seal`](Self::seal), with the [seen fields](super::Object::seen_fields) of a document or the cited
+    /// receipts of another object. They are left out if they do not fit beside the context.
     pub fn seal_with_seen_fields(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
         let length_prefix_bytes = size_of::<u16>();
         let fits = context.encoded_len() + length_prefix_bytes + seen_fields.len() <= Self::CONTEXT_BYTES_MAX;

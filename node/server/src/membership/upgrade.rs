@@ -5,12 +5,15 @@
 //! run an earlier release again (G18). An operator can *hold* the cluster at its version, which keeps a downgrade
 //! possible, and later *finish* the upgrade (G19).
 //!
-//! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests. The cluster
-//! version is part of the topology, so raising it is a decision of the voters, made through `chain.decisions`.
+//! `Member` is the state of the membership task, which calls [`Member::tick_upgrade`] on every tick while this node
+//! serves requests. For example, `rondo upgrade finish` goes like this:
 //!
-//! The state machine's `Stage` is `Waiting` while obstacles keep the version from rising, and `Finished` once the
-//! cluster has the highest version that this release supports. A `ReadinessRequest` is its request to a member about that
-//! member's release, or for its pledge.
+//! 1. `command_upgrade` passes the command to the task, which tells the state machine and queues the command.
+//! 2. On the next ticks, the state machine sends each member a `ReadinessRequest`, which asks for the highest version
+//!    that it supports, and then for its pledge. Each member responds in `answer_version`.
+//! 3. With all pledges, the state machine proposes a topology with the higher version to the voters, through
+//!    `chain.decisions`, this node's Paxos state.
+//! 4. Once this node uses that topology, `result_of_finish` has a result, and the operator gets the response.
 
 use std::time::Duration;
 
@@ -51,7 +54,7 @@ pub enum UpgradeError {
     Unconfirmed,
 }
 
-/// The highest version at which an operator has held the cluster.
+/// The highest version at which an operator has held the cluster, or `None` if there has never been a hold.
 type Hold = Option<ClusterVersion>;
 /// Takes the result of a command to the operator.
 type UpgradeReply = oneshot::Sender<Result<(), UpgradeError>>;
@@ -59,6 +62,7 @@ type UpgradeReply = oneshot::Sender<Result<(), UpgradeError>>;
 /// This node's part in upgrades.
 pub(super) struct UpgradeDriver {
     pub(super) machine: Upgrade,
+    /// Tracks the saving of the hold. Its `durable` is `Some` of the `Hold` that is on disk.
     writes: Writes<Hold, Member>,
     /// The commands that are being carried out. One operator waits for each.
     commands: Vec<(UpgradeCommand, UpgradeReply)>,
@@ -91,6 +95,7 @@ impl Member {
         let down = self.down_members(self.topology());
         let requests = self.upgrade.machine.tick(&mut self.chain.decisions, &down, now);
         for (to, request) in requests {
+            // This node answers its own request like any other, and passes the response straight to its state machine.
             if to == self.task.this.id {
                 self.answer_version(request, move |member, response| member.upgrade.machine.reply(to, &response));
             } else {
@@ -103,6 +108,7 @@ impl Member {
         self.respond_to_finished_commands();
     }
 
+    /// Responds to each command that has a result. The others stay queued as long as their operator waits.
     fn respond_to_finished_commands(&mut self) {
         for (command, reply) in std::mem::take(&mut self.upgrade.commands) {
             let result = match command {
@@ -111,6 +117,7 @@ impl Member {
             };
 
             if let Some(result) = result {
+                // Update the state that the rest of the node sees, so that the next status shows the result.
                 self.publish();
                 let _ = reply.send(result);
             } else if !reply.is_closed() {
@@ -138,7 +145,8 @@ impl Member {
         match command {
             UpgradeCommand::Finish => self.upgrade.machine.finish(self.now()),
             UpgradeCommand::Hold => {
-                // It is too late for a hold once the higher version is decided, or this node has pledged.
+                // It is too late for a hold once the higher version is decided. Otherwise `hold` sets the hold, unless
+                // this node has pledged, in which case it returns false.
                 let is_held = !self.is_version_on_its_way() && self.upgrade.machine.hold(&self.chain.decisions);
                 if !is_held {
                     let _ = reply.send(Err(UpgradeError::Finishing));
@@ -156,29 +164,31 @@ impl Member {
     }
 
     /// Whether the latest decided topology (`known`) has a higher version than the one that this node uses
-    /// (`in_force`).
+    /// (`in_force`). The version has then risen for good, and this node has yet to switch to it.
     fn is_version_on_its_way(&self) -> bool {
         self.chain.decisions.known().cluster_version() > self.chain.in_force.cluster_version()
     }
 
-    /// `None` until the hold is on disk.
+    /// The response to `Hold`, or `None` until the hold is on disk.
     fn result_of_hold(&self) -> Option<Result<(), UpgradeError>> {
         let is_durable = self.upgrade.writes.durable == Some(self.upgrade.machine.held());
         if is_durable { Some(Ok(())) } else { None }
     }
 
-    /// `None` while the cluster is still trying to raise its version.
+    /// The response to `Finish`, or `None` while the cluster is still trying to raise its version.
     fn result_of_finish(&self) -> Option<Result<(), UpgradeError>> {
         let stage = self.upgrade_status().stage;
         if matches!(stage, Stage::Finished) {
             return Some(Ok(()));
         }
-        // `is_ordered` says that the operator's command to finish is still being carried out.
+        // `is_ordered` is true from the command until the higher version is decided, or the attempt ends after at most
+        // 20 s.
         if self.upgrade.machine.is_ordered() || self.is_version_on_its_way() {
             return None;
         }
 
-        // The attempt has ended without raising the version.
+        // The attempt has ended without raising the version. `Waiting` has the reasons, such as a member that is down
+        // or runs an earlier release.
         let Stage::Waiting(obstacles) = stage else { return Some(Err(UpgradeError::Unconfirmed)) };
         let reasons = obstacles.iter().map(|obstacle| obstacle.describe(self.topology())).collect();
         Some(Err(UpgradeError::Waiting(reasons)))
@@ -192,6 +202,7 @@ impl DurableState<Member> for Hold {
         &mut member.upgrade.writes
     }
 
+    /// Returns the job that saves the hold, or `None` if the hold on disk is up to date.
     fn unsaved(member: &mut Member) -> Option<Save<Self>> {
         let held = member.upgrade.writes.changed(&member.upgrade.machine.held())?;
         Some(Box::new(move |files| files.save_upgrade_hold(held).map(|()| held)))

@@ -1,11 +1,12 @@
 //! Words the remedy for each [`Problem`] in a health report: what an operator can do about it, usually with the command
 //! to run.
 //!
-//! A remedy follows the sentence that says what is wrong (`sentence.rs`), and its "it" or "they" refers to that
-//! sentence. It has no final full stop. The main function is one table, in which the first arm that matches wins.
+//! A remedy follows a sentence that says what is wrong (`sentence.rs`), and has no final full stop. Its "it" or "they"
+//! is the subject of that sentence, usually a member. For example, a sentence says that n3 is down, and the remedy is
+//! "Start it again, and it will catch up. If it will not come back: rondo remove n3".
 //!
-//! The variants and their fields are described in `problem.rs`. The *audience* is the client that asks, whose access
-//! token may not see every bucket.
+//! The main function is one table, in which the first arm that matches wins. The *audience* is the client that asks,
+//! whose access token may not see every bucket.
 
 use rondo_antientropy::ReapingDelay;
 use rondo_coordinator::WaitReason;
@@ -24,22 +25,26 @@ impl Problem {
             Self::Absent { member, why: Absence::Down, way_out, down } => {
                 format!("Start it again, and it will catch up. {}", how_to_give_up(member, *way_out, down))
             }
+            // Here, an absent member is not down. It was removed, or it fails the requests of this node.
             Self::Absent { .. } | Self::AwaitsRefill { .. } | Self::UnderReplicated => {
                 "This usually resolves itself. Run rondo events to see what happened".into()
             }
             Self::NoReport { .. } => "Its own checks are missing from this report. Try again".into(),
+            // Requests fail in some partitions, to which "their" refers.
             Self::NoQuorum { shortage: Shortage::Readers | Shortage::Writers, .. } => {
                 "Too many of their replicas are down or missing data. Bring those nodes back".into()
             }
             Self::NoQuorum { shortage: Shortage::Disks, .. } => {
                 "Too many of their replicas cannot write to their disks. Free up or repair those disks".into()
             }
+            // `rondo recover` has given up most replicas of some keys of a linearizable bucket.
             Self::BucketLost { bucket } => format!(
                 "Restore the keys with rondo restore, from a backup or with --disks. Or accept that the bucket's \
                  counters may go backwards: rondo bucket accept-loss {}",
                 bucket_arg(bucket)
             ),
-            // The keys are still being copied aside, so the bucket is unchanged.
+            // A conversion to another mode or N copies the keys aside, and then writes them back. `written` is `None`
+            // during the first step, in which the bucket is unchanged.
             Self::BucketConverting { bucket, written: None, .. } => {
                 format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", bucket_arg(bucket))
             }
@@ -65,7 +70,7 @@ impl Problem {
                 let command = format!("rondo bucket set {} n={}", bucket_arg(bucket), room.replicas());
                 format!("{}, or lower its N: {command}", room.enlargement())
             }
-            // Reaping waits for a member that does not respond, or that keeps a hint for another member.
+            // Deleted objects or expired documents stay on disk, because a member does not respond or keeps a hint.
             Self::ReapingDelayed { delay: ReapingDelay::NoAnswer | ReapingDelay::Hint, .. } | Self::DocumentsKept { .. } => {
                 "They are cleaned up once that member responds or is removed".into()
             }
@@ -90,11 +95,13 @@ impl Problem {
                 "After an outage, this resolves itself. Otherwise the link is too slow: rondo hints shows the backlog"
                     .into()
             }
+            // These members are in a region without replica slots.
             Self::RegionUnused { members, .. } => format!(
                 "To store replicas there: rondo spread. If the region is no longer needed or its name is a mistake, \
                  have each of its members leave: rondo leave {}",
                 members.first().map_or("NODE", String::as_str)
             ),
+            // Some buckets have all their replicas in this one of several regions.
             Self::OnlyOneRegion { region, default_n, .. } => format!(
                 "If {region} is lost, so is this data. To keep replicas in every region: rondo spread. To leave it as \
                  it is: rondo bucket defaults n={default_n}"
@@ -102,6 +109,7 @@ impl Problem {
             Self::ZonesUneven { additions, .. } => {
                 format!("Add {}", Vec::from_iter(additions.iter().map(NewNodes::in_words)).join(" and "))
             }
+            // The member runs in the zone `actual`, but its replicas are placed as if it were in the zone `placed`.
             Self::OutsideItsZone { member, actual, placed } if placed == UNSET_ZONE => {
                 format!("Record its zone: rondo zone {member} {actual}")
             }
@@ -109,6 +117,7 @@ impl Problem {
                 "Restart it in zone {placed}, or correct its `zone` setting. To keep it where it is: rondo zone \
                  {member} {actual}"
             ),
+            // Members with replicas of the same keys run on one machine.
             Self::SharedMachine { .. } => {
                 "Add or uncordon a machine, then delete the newest of these pods so that it is rescheduled there".into()
             }
@@ -121,7 +130,9 @@ impl Problem {
             Self::DiskFull { .. } | Self::DiskFailed { .. } | Self::DiskTrouble { .. } => {
                 "See the node's log for details: rondo log".into()
             }
+            // A member refuses repairs and hints, to leave the rest of its disk to clients.
             Self::RepairsPaused { missing } => how_to_make_room(&missing.member),
+            // A member would have no room for its share of the data if the members that are down were removed.
             Self::NoSpaceToTakeOver { .. } => {
                 "Before you give up a member that is down, add a node, make the volume larger, or delete data. An empty \
                  node with the same name replaces it without that"
@@ -136,6 +147,7 @@ impl Problem {
             Self::AllDisksSlow => "Check their shared storage, or reduce the write load".into(),
             Self::Stalls { .. } => "Check its CPU limit, other busy processes, and swapping".into(),
             Self::AskedToStepDown { .. } => "Check its CPU limit, its disk and its network".into(),
+            // Large packets are lost between a member and all of its peers, or one of them.
             Self::Isolated { .. } | Self::NarrowPath { .. } => {
                 "Check the MTU of its network interface, and of every tunnel or overlay network on the way".into()
             }
@@ -148,13 +160,16 @@ impl Problem {
             Self::LogStalled { .. } => {
                 "Restart the program that reads its stderr. rondo log shows the latest lines".into()
             }
+            // A data directory still has a folder with the data of a former member.
             Self::DataSetAside { .. } => {
                 "If it holds the only copy of any writes, recover them with rondo restore --disks. Then delete that \
                  directory"
                     .into()
             }
 
+            // The node that answers has left the cluster, and is handing over its last data.
             Self::NoLongerMember => "It will exit once the replicas have its data. Keep it running until then".into(),
+            // A member with an old disk cannot vote again while the members in `down` are down.
             Self::VotesStuck { down, .. } => {
                 let down = down.join(",");
                 format!("Start {down}. If their disks are permanently lost: rondo recover --lost {down}")
@@ -174,6 +189,7 @@ impl Problem {
             Self::MoveStuck { .. } => {
                 "Run rondo transfers to see which member it is waiting for. Fix or remove that member".into()
             }
+            // Unfinished transactions still lock some keys.
             Self::IntentsStuck { .. } => {
                 "They finish once a majority of each key's replicas is available. Start the members that are down, and \
                  reopen lost buckets"
@@ -198,6 +214,7 @@ impl Problem {
                 "Check the log of the backup job, or run rondo backup DIR. backup_age_hours = 0 turns this check off"
                     .into()
             }
+            // "The other cluster" is the one from which the data was restored, or which owns the backup's location.
             Self::NoBackupSinceRestore | Self::BackupLocationForeign => {
                 "If the other cluster is permanently gone, run rondo backup DIR --take-over once. Otherwise choose \
                  another location"
@@ -217,10 +234,12 @@ impl Problem {
                 "Renew it, for example with rondo cert. The node does not need a restart".into()
             }
 
+            // A pod was told to stop, but waits for a reason that the sentence gives.
             Self::PodWaits { pod, namespace, .. } => format!(
                 "It will stop once that is resolved. Keep its volume, which may hold the only copies of some writes. \
                  To stop it now and let requests fail: kubectl delete pod -n {namespace} {pod} --now"
             ),
+            // A rollout waits for pods that are down and still have an old template.
             Self::RolloutBlocked { pods, namespace } => format!(
                 "If they cannot start without the update, and you are sure that the update works, run `kubectl delete \
                  pod -n {namespace} {}`",

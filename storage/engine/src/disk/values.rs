@@ -6,12 +6,17 @@
 //! object's digest, that saves many readers from reading the value.
 //!
 //! A reference names the value's **origin**: the id of the value table to which it was first written. When neighbouring
-//! value tables are rewritten without their garbage, the one new table stands for their whole range of origins. For
-//! example, if tables 7 and 9 become table 20, that has the origins `7..=9`. So no reference ever has to change.
+//! value tables are rewritten without their garbage, the one new table stands for their whole range of origins. So no
+//! reference ever has to change:
 //!
-//! A value is **live** if the newest row of its key in the levels refers to it, and a rewrite keeps only live values.
-//! Rows in memtables do not count, because a crash may lose them. A reference in an older row may therefore lead
-//! nowhere. A reference in the newest row does so only after damage ([`LostRange`]).
+//! 1. A flush writes the value of `k` to value table 7. The row of `k` gets the origin 7, and the value's block.
+//! 2. A read of `k` finds table 7, and reads that block.
+//! 3. Tables 7 and 9 are rewritten as table 20, which has the origins `7..=9`.
+//! 4. A read of `k` finds table 20 by the origin 7. The value is in another block there, so the read searches for `k`.
+//!
+//! A rewrite keeps only **live** values, those to which the newest row of their key in the levels refers. A still newer
+//! row in a memtable does not make a value garbage, because a crash may lose that row. So a reference in an older row
+//! may lead nowhere, but one in the newest row does so only after damage, which is rare ([`LostRange`]).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -58,12 +63,12 @@ impl ValueReference {
 /// The keys whose references may lead nowhere, because a compaction has dropped damaged rows.
 ///
 /// Either the value itself was dropped, or the key's newest row was, so that reads find an older row whose value is
-/// already gone. Within this range, such a reference means that the key has no value, and is not reported as damage.
+/// already gone. For the keys `first..=last`, such a reference means that the key has no value, and is not an error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LostRange {
     pub(super) first: Vec<u8>,
     pub(super) last: Vec<u8>,
-    /// Values with this or a later origin were written after the loss, and are not affected.
+    /// A table id, not a time. Values with this or a later origin were written after the loss, and are not affected.
     pub(super) before: u64,
 }
 
@@ -143,6 +148,7 @@ impl Values {
         let mut tables: Vec<_> = kept.chain(&change.added).cloned().collect();
         tables.sort_by_key(|values| *values.origins.start());
 
+        // This holds because a rewrite joins only neighbours, and removes the tables that it replaces.
         let are_disjoint = tables.windows(2).all(|pair| pair[0].origins.end() < pair[1].origins.start());
         assert!(are_disjoint, "invariant: one table has all values of an origin");
 
@@ -154,7 +160,8 @@ impl Values {
     }
 
     /// Returns the approximate length of a row's value without reading it, or `None` if that fails.
-    /// `size_in` extracts the length from a summary, if the summary states it.
+    /// `size_in` extracts the length from a summary, if the summary states it. `mode` says whether a read may wait for
+    /// the disk.
     pub(super) fn size(&self, row: &Row, size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
         let Some((reference, summary)) = ValueReference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));
@@ -190,8 +197,8 @@ impl Values {
 
     /// Like [`read`](Self::read), but returns the summary if there is one.
     pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
-        // The summary of a lost value must not be used. This node's Merkle tree would then equal those of the other
-        // replicas, and they would not send the value again.
+        // Use the summary only if the value is intact. With the summary of a lost value, this node's Merkle tree would
+        // equal those of the other replicas, and they would not send the value again.
         if let Some((reference, summary)) = ValueReference::of(&row)?
             && !summary.is_empty()
             && self.is_presumed_intact(&row.key, reference)
@@ -203,7 +210,7 @@ impl Values {
         Ok(value.map(ValueOrSummary::Value))
     }
 
-    /// Returns the table that has the value now.
+    /// Returns the table whose origins include that of the reference: the original table, or its rewritten successor.
     pub(super) fn table_of(&self, reference: ValueReference) -> Option<&Table> {
         let index = self.tables.partition_point(|values| *values.origins.end() < reference.origin);
         let values = self.tables.get(index)?;
@@ -218,6 +225,7 @@ impl Values {
         self.table_of(reference).is_some_and(|table| !table.has_damage())
     }
 
+    /// Whether the key is in the lost range, and its value was written before the loss.
     fn may_be_lost(&self, key: &[u8], reference: ValueReference) -> bool {
         let Some(lost) = &self.lost else { return false };
 

@@ -10,6 +10,9 @@
 //! 3. The operator restores the snapshot. Start 4 opens an engine that ends at write 60.
 //! 4. A peer remembers "start 3, write 70", so the directory is stale and must be refilled.
 //!
+//! Had the node restarted before the restore, a peer would remember a start that the snapshot does not have. That also
+//! reveals the copy.
+//!
 //! `docs/internals/versions.md#storage-instances` explains the design.
 
 use rondo_simulation::{mutant, reached};
@@ -40,10 +43,11 @@ pub struct ReportedDisk {
 pub enum StartVerdict {
     /// The last start that served is the last one that the peers saw. This directory made those writes.
     Confirmed,
-    /// No peer could confirm the directory. It gets a new instance id, and its reads count.
+    /// Nothing contradicts the directory, but no peer could confirm it. The node gets a new storage instance, so that
+    /// it cannot reuse the ID of a lost write. Its responses still count towards read quorums.
     Unconfirmed,
-    /// The peers saw a start or a write that the directory does not have, so it is an old copy. It gets a new instance
-    /// id, and its reads do not count until it is refilled.
+    /// The peers saw a start or a write that the directory does not have, so it is an old copy. The node gets a new
+    /// storage instance, and its responses do not count towards read quorums until it is refilled.
     Stale {
         /// The highest start counter of this node that any peer has seen.
         highest_seen: u64,
@@ -57,8 +61,8 @@ struct RecordedStart {
     start: NodeStart,
     /// The start began to serve, so writes may have been acknowledged.
     served: bool,
-    /// The engine's sequence number when this start opened it. Every earlier write on disk has at most this number.
-    /// `u64::MAX` if a loss of writes is known and is being repaired.
+    /// Not a time, but the number of the engine's last write when this start opened it: 60 for start 4 in the example.
+    /// It is 0 until the engine is opened, and `u64::MAX` once a loss of writes is known (`admit_loss`).
     #[serde(default, skip_serializing_if = "is_zero")]
     since: u64,
 }
@@ -71,7 +75,8 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StartHistory {
-    /// Oldest first. A start that has changed its instance has one entry for each instance.
+    /// Oldest first, so the last entry is the current start. A start that has changed its storage instance has one
+    /// entry for each instance, all with the same counter.
     entries: Vec<RecordedStart>,
 }
 
@@ -109,7 +114,8 @@ impl StartHistory {
         self.push(NodeStart { counter: self.counter() + 1, instance }, false);
     }
 
-    /// Records the engine's highest sequence number when it was opened.
+    /// Records `published`, the number of the engine's last write when it was opened. A `u64::MAX` from `admit_loss`
+    /// is kept.
     pub fn note_opened(&mut self, published: u64) {
         if let Some(entry) = self.entries.last_mut() {
             entry.since = entry.since.max(published);
@@ -141,7 +147,7 @@ impl StartHistory {
     }
 
     /// Adds a start, or another instance of the current start. If the counter and the instance are both unchanged, only
-    /// `served` is updated.
+    /// `served` is updated. `served` says whether the start has begun to serve requests.
     pub(in crate::store) fn push(&mut self, start: NodeStart, served: bool) {
         match self.entries.last_mut() {
             Some(last) if last.start == start => last.served |= served,
@@ -179,11 +185,13 @@ impl StartHistory {
         self.entries.iter().any(|entry| entry.served && counter < entry.start.counter && entry.start.counter < current)
     }
 
-    /// Whether the reported start had writes on disk that were missing when the next start opened the engine.
+    /// Whether the reported start had writes on disk that were missing when the next start opened the engine. In the
+    /// example, start 3 reported write 70 (`durable`), but start 4 found only 60 (`since`).
     fn lacks_writes_of(&self, reported: &ReportedDisk) -> bool {
         let mut later_starts = self.entries.iter().filter(|entry| entry.start.counter > reported.start.counter);
 
-        // Earlier starts that never served are skipped, because they may have ended before they opened the engine.
+        // Take the first later start that has served, or else the current one. A start that never served may have ended
+        // before it opened the engine, and its `since` would then be 0.
         let next_start = later_starts.find(|entry| entry.served || entry.start.counter == self.counter());
         next_start.is_some_and(|next| next.since < reported.durable)
     }
@@ -209,7 +217,8 @@ pub fn assess_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<R
         return StartVerdict::Stale { highest_seen };
     }
 
-    // No peer that answered has seen the last start that served, or the history is too short to tell.
+    // No peer that answered has seen the last start that served, or the history is too short to tell. For example,
+    // this is start 5, and start 4 served, but the peers remember only start 3.
     if ours.has_served_after(highest_seen) || ours.has_forgotten(highest_seen) {
         return StartVerdict::Unconfirmed;
     }

@@ -31,6 +31,7 @@ pub(super) struct CurrentKey {
     /// `None` if the key has no value.
     pub(super) etag: Option<String>,
 
+    /// The token from `Rondo-Context`, which a 404 has too.
     pub(super) context: String,
     pub(super) last_write: LastWrite,
 }
@@ -76,7 +77,9 @@ struct SiblingJson {
 }
 
 impl CurrentKey {
-    /// Reads a key. `r` is `None` in a linearizable bucket. Fails if no node gives a final response.
+    /// Reads a key. `r` is the read quorum, and `None` in a linearizable bucket.
+    ///
+    /// The outer error means that no node gave a final response. The inner one means that a node rejected this GET.
     pub(super) async fn read(
         nodes: &BulkClient<'_>,
         bucket: &str,
@@ -90,6 +93,7 @@ impl CurrentKey {
         Ok(Self::from_response(&response).ok_or_else(|| response.error().to_string()))
     }
 
+    /// Returns `None` for any status but 200, 404 and 409, and for a response that lacks a required part.
     fn from_response(response: &Answer) -> Option<Self> {
         let versions = match response.status {
             StatusCode::OK => vec![single_version(response)],
@@ -102,6 +106,7 @@ impl CurrentKey {
         };
 
         let last_write = match response.header("Rondo-Written") {
+            // For a key of which the cluster has no trace, the header is present but is not a time.
             Some(time) => parse_us(time).map_or(LastWrite::Unknown, LastWrite::At),
             None => LastWrite::NotReported,
         };
@@ -117,8 +122,9 @@ impl CurrentKey {
             return false;
         }
 
-        // A 409 drops the white space around JSON values, so their bytes can differ from the saved ones. But an ETag is
-        // computed from the siblings' write ids (`name`), so an equal ETag proves that they are the saved siblings.
+        // A 409 drops the white space around JSON values, so their bytes can differ from the saved ones. But the
+        // cluster computes an ETag from the siblings' dots, and the backup has the real dots (`Sibling::name`). So an
+        // equal ETag proves that the key still has the saved siblings.
         if saved.len() > 1 {
             let saved_etag = ETag::of(saved.iter().map(Sibling::name)).map(|etag| etag.to_string());
             if saved_etag == self.etag {
@@ -168,7 +174,9 @@ fn single_version(response: &Answer) -> Sibling {
         content_type: header("Content-Type"),
         content_encoding: header("Content-Encoding"),
         user: user.collect(),
+        // Without the header, the value counts as newer than any saved one.
         modified_us: date_header(response, "Last-Modified").map_or(u64::MAX, micros),
+        // 0 means that the value never expires.
         expires_us: response.header("Rondo-Expires").and_then(parse_us).unwrap_or_default(),
         ..Metadata::default()
     };

@@ -10,8 +10,14 @@
 //! A part is not stored. The member drops it when the backup releases it or stops renewing it, or when the disk needs
 //! the space.
 //!
-//! A snapshot that succeeds goes through `Look`, `Pause`, `Take`, `Look` and `Confirm`. The backup then sends `Renew`
-//! while it copies, and `Release` at the end.
+//! The response to a step is the member's `TransactionActivity`. A snapshot that succeeds at once has these steps:
+//!
+//! 1. `Look` finds the members that respond, so that no client waits for a hung one during the pause.
+//! 2. `Pause` makes new transactions wait. The response says whether the member is free of running ones.
+//! 3. `Take` pins the engine.
+//! 4. `Look` shows whether a transaction has reached the member since step 2, from a node that missed the pause. If too
+//!    many members have seen one, steps 3 and 4 are repeated.
+//! 5. `Confirm` ends the pause. The backup then sends `Renew` while it copies, and `Release` at the end.
 
 pub(crate) mod rows;
 mod taking;
@@ -58,16 +64,18 @@ pub(crate) enum SnapshotStep {
 /// What a member has seen of transactions. A transaction stores an *intent* in each of its keys until it is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TransactionActivity {
-    /// The epoch of its topology.
+    /// The epoch of the member's topology.
     epoch: u64,
-    /// A number that changes whenever it stores an intent that changes keys. `None` if it has never stored one.
+    /// A number that changes whenever the member stores an intent of a transaction that writes. Two equal marks prove
+    /// that it stored none in between. `None` if it has never stored one.
     mark: Option<u64>,
-    /// Whether it has no such intent now.
+    /// Whether the member has no such intent now.
     is_quiet: bool,
 }
 
 /// This member's part of a snapshot.
 pub(super) struct SnapshotPart {
+    /// The pinned engine, from which the linearizable keys are read.
     registers: RegisterSnapshot,
     /// The replicas at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
@@ -81,6 +89,7 @@ pub(super) struct SnapshotPart {
 #[derive(Default)]
 pub(super) struct Snapshots(BTreeMap<u64, HeldPart>);
 
+/// A part, with the state that decides whether it is read and how long it is kept.
 struct HeldPart {
     part: Arc<SnapshotPart>,
     /// Only a confirmed part is read. A `Take` can arrive late, when transactions run again, so that its part may have
@@ -98,8 +107,10 @@ impl Snapshots {
 }
 
 impl Backups {
-    /// Carries out a step, and reports what this member has seen of transactions. `None` if this member takes no
-    /// further part in the snapshot.
+    /// Carries out a step, and reports what this member has seen of transactions. `None` if this member is out of
+    /// the snapshot: the step was `Release` or has failed, or the member's report could not be trusted.
+    ///
+    /// `self.parts` has the node's components, such as its store, and nothing to do with the parts of a snapshot.
     pub(super) async fn run_snapshot_step(
         self: &Arc<Self>,
         id: u64,
@@ -173,7 +184,7 @@ impl Backups {
         Some(())
     }
 
-    /// `None` unless this member holds a confirmed part of the snapshot.
+    /// Extends the life of this member's part. `None` unless the part exists and is confirmed.
     fn renew_snapshot(&self, id: u64) -> Option<()> {
         let mut snapshots = self.snapshots.lock();
         let held = snapshots.0.get_mut(&id).filter(|held| held.is_confirmed)?;
@@ -181,8 +192,8 @@ impl Backups {
         Some(())
     }
 
-    /// Drops a snapshot that was not renewed, or whose space the disk needs. Clients' writes matter more than the
-    /// backup.
+    /// Runs as long as a part exists, and drops it once it has expired or the disk needs its space. Clients' writes
+    /// matter more than the backup.
     async fn drop_when_due(self: Arc<Self>, id: u64) {
         let is_kept = |held: &HeldPart| self.parts.clock.now() < held.until && !held.part.registers.needs_its_space();
         while self.snapshots.lock().0.get(&id).is_some_and(is_kept) {

@@ -3,11 +3,20 @@
 //! The catalogue maps names to text, and `Entries` is its current content. A write is a name with its new text, or with
 //! `None` to remove the entry. The writes are computed again if the voters decide on another edit first.
 //!
-//! A token's entry is named by a number, its *slot*, and a new token can take the slot of a revoked one.
+//! A token's entry is not named after the token, but after a numbered *slot*, which is free again after a revocation.
+//! Its text is the JSON of a `TokenEntry`: the token's name, the hash of its secret, and what it allows (its `Grant`).
 //!
-//! A token is *declared* if a client has chosen its text, and may set it again, as `rondo apply` does on every run.
-//! That must not undo a revocation. So the catalogue lists the declared tokens that were revoked, and refuses them. The
-//! list is the entry `REVOKED`, and has the *short hash* of each token: the first digits of the hash of its text.
+//! A token is *declared* if a client has chosen its secret, and may set it again, as `rondo apply` does on every run.
+//! That must not undo a revocation, so the entry `REVOKED` lists the first digits of each revoked hash (the *short
+//! hash*). For example:
+//!
+//! ```text
+//! change                        writes
+//! Set "ci", with hash 9f3a…     token:17 = {"name":"ci","hash":"9f3a…","is_declared":true,…}
+//! the same Set again            none
+//! Revoke "ci"                   token:17 is removed, and tokens:revoked = 9f3a…
+//! the same Set again            fails with `Revoked`
+//! ```
 
 use rondo_config::AccessToken;
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -41,7 +50,8 @@ impl TokenChange {
         Self::Create { name: name.into(), value: entry.to_text() }
     }
 
-    /// The writes that make this change. There are none if nothing has to change. `random` chooses a new token's slot.
+    /// Returns the writes that make this change, given the catalogue's current `entries`. There are none if nothing has
+    /// to change. `random` chooses a new token's slot.
     pub(crate) fn entries(&self, entries: &dyn Entries, random: u64) -> Result<Writes, BucketError> {
         match self {
             Self::Create { name, value } => {
@@ -56,6 +66,7 @@ impl TokenChange {
     }
 }
 
+/// Writes the entry `value` over the token of this name, or into a free slot. Fails if its secret was revoked.
 fn set_token(entries: &dyn Entries, name: &str, value: &str, random: u64) -> Result<Writes, BucketError> {
     if let Some(own) = declared_short_hash(value)
         && revoked_hashes(entries).any(|revoked| revoked == own)
@@ -81,8 +92,10 @@ fn revoke_token(entries: &dyn Entries, name: &str) -> Writes {
     let existing = tokens_named(entries, name);
     let mut writes: Writes = existing.iter().map(|&(slot, _)| (slot.into(), None)).collect();
 
-    // Before cluster version 7, the entries are not decided by voters but gossiped, in the *registry*. The registry
-    // gets no list of revoked tokens, because an earlier release would take that entry for a bucket.
+    // Put a declared token at the front of the revoked list. A full list forgets its oldest hash.
+    //
+    // `are_decided` is false only before cluster version 7, when the entries are gossiped (the *registry*) and not
+    // decided by voters. There is no list then, because an earlier release would take that entry for a bucket.
     if entries.are_decided()
         && let Some((_, text)) = existing.first()
         && let Some(own) = declared_short_hash(text)
@@ -109,7 +122,8 @@ fn write_to_free_slot(entries: &dyn Entries, value: &str, random: u64) -> Result
     Ok(vec![(slot.clone(), Some(value.into()))])
 }
 
-/// The slot and the text of each token with this name.
+/// The slot and the text of each token with this name. There is normally at most one. But where the entries are
+/// gossiped, two nodes can create the same name at the same time, in different slots.
 fn tokens_named<'a>(entries: &'a dyn Entries, name: &str) -> Vec<(&'a str, &'a str)> {
     let has_name = |text: &str| TokenEntry::parse(text).is_some_and(|token| token.name == name);
     tokens_in(entries).filter(|(_, text)| has_name(text)).collect()
@@ -126,6 +140,7 @@ fn declared_short_hash(text: &str) -> Option<String> {
     if token.is_declared { token.short_hash() } else { None }
 }
 
+/// The hash of a token's secret, in hex.
 fn hash_of(token: &AccessToken) -> String {
     hex(&AccessToken::hash(token.as_str()))
 }
