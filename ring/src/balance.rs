@@ -5,9 +5,11 @@
 //! holds. Nodes are indexes into the members.
 //!
 //! A node's *share* is the load that it should have. The `exact` share is seldom a whole number, so any load from its
-//! `floor` to its `ceil` counts as balanced. Sometimes A cannot hand a unit to C directly, for example because C
-//! already has those partitions. Then A hands one to B, and B hands another to C. This is a *chain*, and B's load stays
-//! the same.
+//! `floor` to its `ceil` counts as balanced. With 16 replicas on three equal nodes, `exact` is 5.33, so 5 and 6 are
+//! balanced. The loads 8, 5, 3 become 6, 5, 5 when the first node hands two units to the third.
+//!
+//! Sometimes A cannot hand a unit to C directly, because the rules for placing replicas forbid it for each of A's
+//! partitions. Then A hands one to B, and B hands another to C. This is a *chain*, and B's load stays the same.
 
 use std::collections::VecDeque;
 
@@ -16,8 +18,11 @@ use crate::share::Share;
 /// Units that nodes hold and hand to each other, one unit of one partition at a time.
 ///
 /// [`balance`] finds a shortest chain first, and then carries out its exchanges one by one. So an implementation must
-/// ensure that no exchange in such a chain makes another impossible. (This holds if the allowed sets of a partition's
-/// replicas are the bases of a matroid.)
+/// ensure that no exchange in such a chain makes another impossible.
+///
+/// Take a rule such as "one replica per zone", and a chain A → B → C → D. A → B and C → D could get in each other's way
+/// only if they were in the same partition, and B and D in the same zone. But then A could hand its unit to D directly,
+/// so the chain is not a shortest one. (In general, the allowed sets of replicas must be the bases of a matroid.)
 pub(crate) trait UnitExchange {
     /// The share that each node should hold.
     fn shares(&self) -> &[Share];
@@ -54,7 +59,8 @@ pub(crate) fn balance(units: &mut impl UnitExchange) {
     let has_room: LoadTest = |load, share| load < share.ceil;
     let can_spare: LoadTest = |load, share| load > share.floor;
 
-    // The moves that help both of their nodes come first.
+    // The moves that help both of their nodes come first. After them, loads can still be too high or too low. Those are
+    // corrected with the help of balanced nodes, which stay balanced.
     while move_one_unit(units, has_too_many, has_too_few) {}
     while move_one_unit(units, has_too_many, has_room) {}
     while move_one_unit(units, can_spare, has_too_few) {}
@@ -74,6 +80,7 @@ fn move_one_unit(units: &mut impl UnitExchange, is_source: LoadTest, is_sink: Lo
     sources.sort_by(|&a, &b| surplus(b).total_cmp(&surplus(a)));
     sinks.sort_by(|&a, &b| surplus(a).total_cmp(&surplus(b)));
 
+    // Try a direct move from the fullest node first. An empty chain means that no move is possible.
     let fullest = sources[0];
     let chain = match sinks.iter().find(|&&sink| units.can_hand_over(fullest, sink)) {
         Some(&sink) => vec![Link { from: fullest, to: sink }],

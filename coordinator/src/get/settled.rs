@@ -8,6 +8,9 @@
 //!
 //! So a [`SettledRead`] wraps an ordinary [`Read`]. If the replicas differ, it withholds the answer until read repair
 //! has brought the merged object to R of them. The answer is then *settled*.
+//!
+//! With R=2, say n1 has a new version and n2 an old one. The inner read merges the two, answers, and sends n2 a repair,
+//! as every read does. The wrapper sends no repairs itself. It only keeps the answer until n2 acknowledges the repair.
 
 use rondo_ring::{Epoch, NodeId};
 
@@ -21,7 +24,7 @@ use crate::{Action, Actions, Event, Now};
 #[derive(Clone, Debug)]
 pub struct SettledRead {
     read: Read,
-    /// The answer, while it waits for repairs.
+    /// The answer, while it waits for repairs. `None` before the inner read answers, and after the client is answered.
     withheld: Option<ReadAnswer>,
 }
 
@@ -70,9 +73,10 @@ impl SettledRead {
         actions
     }
 
+    /// Keeps the answer back, and asks the replicas that the inner read has not needed for their digests.
     fn withhold(&mut self, answer: ReadAnswer, now: Now, actions: &mut Actions) {
-        // The remaining replicas are asked too. Otherwise one replica that can be read but not repaired, for example
-        // because its disk is full, would make the read fail.
+        // Each of them either has the merged object or is repaired by the inner read, and so can count towards R.
+        // Without them, one replica that cannot be repaired, such as one with a full disk, would make the read fail.
         let read = &mut self.read;
         for index in 0..read.replicas.len() {
             let ReplicaState { node, pending, .. } = read.replicas[index];
@@ -82,7 +86,7 @@ impl SettledRead {
             }
         }
 
-        // The inner read has answered, so it requests no further wake-ups itself.
+        // The timeout needs a wake-up at the deadline. The inner read has answered, so it requests none itself.
         actions.push(Action::WakeAt(read.request.deadline));
         self.withheld = Some(answer);
     }
@@ -93,7 +97,8 @@ impl SettledRead {
             return RepairProgress::Settled;
         }
 
-        // No reply or repair is outstanding, so no further replica will get the object.
+        // No reply or repair is outstanding, so no further replica will get the object. `Outcome` says whether a failed
+        // write may have been applied, and is `NotApplied` for this read.
         if self.read.is_finished() {
             return RepairProgress::Failed(quorum.unavailable(Outcome::NotApplied));
         }
@@ -103,7 +108,10 @@ impl SettledRead {
         RepairProgress::InProgress
     }
 
-    /// Whether the replica is known to hold the merged object. A repair counts only once it is acknowledged.
+    /// Whether the replica is known to hold the merged object.
+    ///
+    /// `holds` is the digest of its copy, as far as the read knows. `pending` is `Nothing` once the replica has replied
+    /// to its last request, so a repair counts only when it is acknowledged.
     fn has_merged_object(&self, node: NodeId) -> bool {
         self.read.replicas.iter().any(|replica| {
             replica.node == node

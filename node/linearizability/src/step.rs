@@ -1,10 +1,24 @@
 //! Turns the operations of a history into *steps*, the form in which the search sees them.
 //!
-//! A step has a *guard*, which says in which states of the key its response is right, and an *effect* on that state. A
-//! read that returned "a" has the guard "is a" and no effect. A write has no guard, and sets the state.
+//! The search looks for an order of the operations on one key in which every response is right. A step has a *guard*,
+//! which says in which states of the key its response is right, and an *effect* on that state:
 //!
-//! A step that got a response is *certain*: it happened between its begin and its end. A step without a response is
-//! *optional* and *endless*: it happens at any time after its begin, or never.
+//! ```text
+//! operation                               guard        effect
+//! read, returned "a"                      is "a"       keep
+//! write "a"                               anything     set "a"
+//! compare-and-set "a" to "b"              is "a"       set "b"
+//! compare-and-set "a" to "b", refused     is not "a"   keep
+//! add 2, returned 5                       is 3         set 5
+//! add 2, no response                      countable    add 2
+//! ```
+//!
+//! There are three kinds of step:
+//!
+//! - *Certain*: the operation got a response, so it happened between its begin and its end.
+//! - *Optional* and *endless*: it got no response, so it happens at any time after its begin, or never.
+//! - *Optional* with an end: it happens between its begin and its end, or never. Only `into_optional` makes these, when
+//!   the checker examines a part of the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +43,8 @@ pub(crate) enum State {
     /// Any other value that a read returns or a condition names, by its ID in the [`ValueTable`].
     Text(u32),
 
-    /// Any remaining value. No operation can tell two of these apart, so they share one state.
+    /// A value that is written, but that no read returns and no condition names. No operation can tell two of these
+    /// apart, so they share one state.
     Unseen,
 }
 
@@ -59,13 +74,13 @@ pub(crate) enum Guard {
     /// Every state in which the key has a value.
     Exists,
 
-    /// A number, or no value.
+    /// A number, or no value: the states in which an addition works.
     Countable,
 
-    /// The number 0, or no value.
+    /// The number 0, or no value, which an addition counts as 0.
     Zero,
 
-    /// No state, because the response cannot be right.
+    /// No state, because the response cannot be right: the number before an addition would not fit into an `i64`.
     Impossible,
 }
 
@@ -108,7 +123,7 @@ pub(crate) enum Effect {
 /// An operation, reduced to what the search needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
-    /// The index of the operation in the history.
+    /// The index in the history of the operation that this step stands for.
     pub(crate) source: usize,
 
     pub(crate) guard: Guard,

@@ -5,6 +5,9 @@
 //! - The *attempt* has what a replica needs to recognise a retry (docs/internals/retries.md).
 //!
 //! `change.rs` encodes the write as a whole, including the flags that say which of these parts are present.
+//!
+//! Each `put_` function appends to a message, and its `take_` counterpart consumes the same bytes from the front of
+//! one. The string that is passed to `take_bytes` only names the field in an error.
 
 use std::num::NonZeroU64;
 
@@ -128,7 +131,7 @@ pub(super) fn put_error(out: &mut Vec<u8>, error: &DocumentError) {
     }
 }
 
-/// Returns the position of the value in the table, or 0 if it is not there.
+/// Returns the position of the value in the table. A value that is not listed is sent as the table's first entry.
 fn code_in<T: PartialEq>(table: &[T], value: &T) -> u8 {
     table.iter().position(|known| known == value).unwrap_or(0) as u8
 }
@@ -232,7 +235,7 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
 /// Writes those fields of an attempt that are set. If none is, nothing is written, so earlier releases can read the
 /// message.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
-    // `since_us` is the earliest time at which the first attempt can have begun.
+    // `since_us` is the earliest time at which the first attempt can have begun, in µs since 1970.
     if attempt.is_retry {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }
@@ -247,10 +250,13 @@ pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     }
 }
 
-/// Takes an attempt. `flags` is the write's second byte of flags, which says which fields are present.
+/// Takes an attempt. `flags` is the write's second byte of flags, which says which fields are present. The fields of
+/// `Attempt` that `put_attempt` does not write get their defaults here.
 pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, WireError> {
     let has = |flag: u8| flags & flag != 0;
+    // The write is a retry, by the client or by a node that forwards it. Only then is `since_us` sent.
     let is_repeated = has(IS_RETRY);
+    // The client itself has marked the write as a retry. This flag has no field.
     let is_resent = has(IS_CLIENT_RETRY);
 
     let since_us = if is_repeated { take_u64(input)? } else { 0 };
@@ -269,6 +275,7 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
     })
 }
 
+/// Takes the write's position among those that its client sends one at a time.
 fn take_series(input: &mut Bytes) -> Result<Series, WireError> {
     Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))
 }

@@ -33,8 +33,8 @@ use crate::base::recent_size::RecentSize;
 
 /// The name of a token's entry is this prefix and a number. No bucket can have such a name.
 const ENTRY_PREFIX: &str = "token:";
-/// The name of the entry that lists the revoked [declared](TokenEntry::is_declared) tokens, newest first, so that a
-/// client cannot set them again.
+/// The name of the entry that lists the revoked [declared](TokenEntry::is_declared) tokens, newest first. A client has
+/// chosen their text, and the list keeps it from setting the same text again.
 const REVOKED: &str = "tokens:revoked";
 /// The number of hashes that the list of revoked tokens keeps.
 const REVOKED_MAX: usize = 128;
@@ -163,7 +163,7 @@ impl TokenEntry {
     }
 }
 
-/// The sender of a request, as its access token shows.
+/// One token, with what its requests use on this node. All clients with the same token share one `RequestSender`.
 #[derive(Debug)]
 pub struct RequestSender {
     /// The name of the token.
@@ -171,7 +171,7 @@ pub struct RequestSender {
     /// What the token allows.
     pub grant: Grant,
     hash: [u8; 32],
-    /// Whether the token is revoked, although the catalogue on this node's disk still has it.
+    /// Whether a newer catalogue, which is not on this node's disk yet, has revoked the token. Set by `revoke_missing`.
     is_revoked: AtomicBool,
     /// Enforces the limits on the token's traffic, and remembers how much of them was used.
     pub rate: RateLimits,
@@ -223,7 +223,7 @@ impl RequestSender {
     }
 
     /// Whether the audit log should note that this sender reads a page of a backup. A backup has thousands of pages, so
-    /// this returns true at most once a minute.
+    /// this returns true at most once a minute, and then records `now`, the time since the process started.
     pub fn notes_page(&self, now: Now) -> bool {
         let now_us = now.as_micros() as u64;
         let updated = self.noted_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |last_us| {
@@ -296,7 +296,7 @@ impl AccessTokens {
         self.of_files.store(Arc::new(of_files.iter().map(FileToken::sender).collect()));
     }
 
-    /// Replaces the table by these entries. An entry that this release cannot read allows nothing.
+    /// Rebuilds `known` from these entries of the catalogue. An entry that this release cannot read allows nothing.
     pub(crate) fn take(&self, entries: &dyn Entries) {
         let before = self.known.load();
         let mut known = HashMap::new();
@@ -331,12 +331,12 @@ impl AccessTokens {
         }
     }
 
-    /// Finds the sender that this token belongs to.
+    /// Finds the sender that this token belongs to, and records that the token was used at `now_s`.
     pub(crate) fn find(&self, token: &str, now_s: u64) -> Result<Arc<RequestSender>, TokenRefused> {
         self.find_hash(AccessToken::hash(token), now_s)
     }
 
-    /// Checks that the token of a sender was not revoked and has not expired since it was found.
+    /// Checks during a long request, such as a watch, that its token has not been revoked and has not expired.
     pub(crate) fn confirm(&self, sender: &RequestSender, now_s: u64) -> Result<(), TokenRefused> {
         let current = self.find_hash(sender.hash, now_s)?;
 
@@ -373,8 +373,10 @@ impl AccessTokens {
     }
 }
 
-/// Whether the catalogue entry with this name is about access tokens: a token, or one of the two lists of revoked
-/// tokens.
+/// Whether the catalogue entry with this name is a token, or one of the two lists of former tokens.
+///
+/// `REVOKED` keeps clients from setting a revoked token again. `ENDED` lists the revoked and the replaced tokens, so
+/// that voters that are restored from old disks do not bring them back.
 pub(crate) fn is_token(entry: &str) -> bool {
     entry.starts_with(ENTRY_PREFIX) || entry == REVOKED || entry == revocations::ENDED
 }

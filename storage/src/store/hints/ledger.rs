@@ -4,29 +4,31 @@
 //! The ledger never misses a hint that may exist. A queued hint counts unless its write fails, and a hint that is being
 //! removed counts until the removal is durable.
 //!
-//! A count may be negative for a moment, if writes that build on each other fail:
+//! Rarely, a count is negative for a moment, which is why counts are signed. A write changes the ledger when it is
+//! queued, and undoes its own change if it fails. Say hint B replaces hint A, and both writes fail:
 //!
-//! 1. Hint A is queued and added. Hint B replaces it in the queue, so A is removed and B is added.
-//! 2. A's write fails, and A is removed a second time. Its counts are now negative.
-//! 3. B's write fails too, so A is added again and B is removed. All counts are back at zero.
-//!
-//! There are totals for each *target*, the node that hints are kept for, and for each *slice* of the ring, which give
-//! the oldest hint of a partition. The ledger also counts the writes in progress, so that a recount of the stored hints
-//! can tell whether a write has disturbed it.
+//! ```text
+//! event             change           count of A   count of B
+//! A is queued       +A                1           0
+//! B is queued       -A +B             0           1
+//! A's write fails   -A               -1           1
+//! B's write fails   +A -B             0           0
+//! ```
 
 use std::collections::BTreeMap;
 
 use rondo_ring::{NodeId, PartitionCount, PartitionId, Token};
 
-/// The resolution of ages: 2²⁰ µs, about a second.
+/// Shifts a time in µs to units of 2²⁰ µs. This file calls such a unit a second.
 const AGE_SHIFT: u32 = 20;
-/// The ring is divided into as many slices as there can be partitions, so that every partition consists of whole
-/// slices.
+/// Shifts a token to its *slice*. The ring is divided into as many slices as there can be partitions, so that every
+/// partition consists of whole slices, however many partitions the cluster has.
 const SLICE_SHIFT: u32 = 64 - PartitionCount::MAX.trailing_zeros();
 
 /// The properties of a hint that the ledger counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HintEntry {
+    /// The replica for which the hint is kept.
     pub(super) target: NodeId,
     pub(super) token: Token,
     pub(super) bytes: u64,
@@ -49,18 +51,20 @@ pub struct HintCount {
 struct TargetTotals {
     count: i64,
     bytes: i64,
-    /// The number of hints for each second in which they were stored.
+    /// The number of hints for each second in which they were stored. The keys are times, so the oldest comes first.
     by_age: BTreeMap<u64, i64>,
 }
 
-/// The hints in one slice of the ring. After a removal `oldest_us` may be too early, but never too late.
+/// The hints in one slice of the ring.
+///
+/// A removal leaves `oldest_us` as it is until the slice is empty, so the time may be too early, but never too late.
 #[derive(Debug, Default)]
 struct Slice {
     count: i64,
     oldest_us: u64,
 }
 
-/// The totals of all hints.
+/// The ledger: the totals of all hints, by target and by slice of the ring.
 #[derive(Debug, Default)]
 pub(super) struct HintTotals {
     targets: BTreeMap<NodeId, TargetTotals>,
@@ -72,7 +76,9 @@ pub(super) struct HintTotals {
     begun: u64,
 }
 
-/// A moment at which no row was being written.
+/// A moment at which no row was being written, identified by the number of writes begun until then.
+///
+/// A recount of the stored hints compares the moments before and after it, to tell whether a write has disturbed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IdleMoment(u64);
 
@@ -102,7 +108,7 @@ impl HintTotals {
         slice.oldest_us = if slice.count <= 0 { entry.since_us } else { slice.oldest_us.min(entry.since_us) };
         slice.count += 1;
 
-        // The count was negative before.
+        // Rare: the count was -1, after a failed write.
         if slice.count == 0 {
             self.slices.remove(&index);
         }

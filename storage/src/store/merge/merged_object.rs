@@ -1,11 +1,19 @@
-//! Converts between the store and the [merge rules](crate::versions::row::merge), which work on decoded objects.
+//! Prepares a stored row for the [merge rules](crate::versions::row::merge), and their result for the disk.
 //!
-//! Before a merge, [`OldRow`] keeps what the store needs to know of the stored row, because the rules consume it.
-//! Afterwards, [`MergedObject`] turns the result into an envelope and index entries that can be queued. It avoids
-//! encoding where the stored or the incoming envelope can be used as it is.
+//! When another node sends an object, the store merges it with the key's row in three steps:
 //!
-//! Here, *index entries* are the small rows by which the store finds an object: its name for listings, its expiry
-//! times, and whether it is dead or has an intent. A *head* is an object that was read without its large values.
+//! 1. `OldRow::take_apart` hands out the decoded row, and keeps in an [`OldRow`] what step 3 needs of it.
+//! 2. The merge rules consume the decoded row and the incoming object, and return a `MergedRow`.
+//! 3. [`MergedObject`] turns that into an envelope (the encoded object) and index entries, ready to be written.
+//!
+//! Step 3 encodes only if it must. Say the stored row has version A:
+//!
+//! ```text
+//! incoming object          MergedRow    envelope
+//! B, which replaces A      Replaced     the incoming one, usually
+//! A again                  Unchanged    the stored one
+//! C, concurrent with A     Joined       A and C, newly encoded
+//! ```
 
 use bytes::Bytes;
 
@@ -21,10 +29,12 @@ use crate::versions::row::{MergeSender, MergedRow, Row};
 pub(super) struct OldRow {
     /// The row's digest, or that it is missing or unreadable. The Merkle tree needs it to take the row out.
     pub(super) replaced: ReplacedRow,
-    /// `None` unless the whole row was read.
+    /// The stored bytes. `None` if the row is missing or unreadable, or was read without its values.
     envelope: Option<Bytes>,
-    /// `None` if the row is unreadable.
+    /// The *index entries*: small rows by which the store finds the object, such as its name for listings and its
+    /// expiry times. They are empty if the row is missing, and `None` if it is unreadable.
     entries: Option<IndexEntries>,
+    /// The earlier write that stores this row, if it is still in the storage engine's queue.
     queued_write: Option<PendingWrite>,
 }
 
@@ -41,6 +51,8 @@ impl OldRow {
                 let entries = Some(IndexEntries::of(&object));
                 (Row::Found(object), Self { replaced, envelope: Some(envelope), entries, queued_write })
             }
+            // A *head* is an object without its large values. The store skips reading them if the incoming object
+            // replaces them anyway.
             StoredState::Head(Head { digest, object, .. }) => {
                 let entries = Some(IndexEntries::of(&object));
                 (Row::Found(object), without_object(ReplacedRow::Digest(digest), entries))
@@ -51,11 +63,13 @@ impl OldRow {
 
 /// The stored and the incoming object, merged.
 pub(super) struct MergedObject {
+    /// The old row's digest, or that it was missing or unreadable.
     pub(super) replaced: ReplacedRow,
-    /// The merged envelope.
+    /// The envelope of the merged object.
     pub(super) object: Bytes,
-    /// The dots of the stored values that are concurrent with the incoming object.
+    /// The stored values that the incoming write has not seen, to be reported to its coordinator. Usually `None`.
     pub(super) concurrent: ConcurrentDots,
+    /// The index entries before and after the merge.
     pub(super) index: IndexChange,
     pub(super) effect: MergeEffect,
 }
@@ -71,18 +85,21 @@ pub(super) enum MergeEffect {
 }
 
 impl MergedObject {
-    /// Encodes the result of the merge rules. Returns `None` if the key has no row afterwards either.
+    /// Encodes the result of the merge rules. Returns `None` if the key had no row, and nothing is left to store.
     ///
-    /// `incoming` is the envelope that `sender` has sent, if it may be stored as it is instead of being encoded again.
+    /// `incoming` is the envelope that `sender` has sent. It is `None` if the caller has dropped expired values from
+    /// the decoded object, so that the two differ.
     pub(super) fn new(old: OldRow, merged: MergedRow, incoming: Option<&Bytes>, sender: MergeSender) -> Option<Self> {
         let (object, after, concurrent, effect) = match merged {
             MergedRow::Missing => return None,
+            // The old row has everything in the incoming object. So it exists and is readable, and has `entries`. It
+            // also has an `envelope`: the values go unread only if they are replaced, which changes the row.
             MergedRow::Unchanged { concurrent } => {
                 let entries = old.entries.clone().expect("invariant: only a row that was found has all of an object");
                 let envelope = old.envelope.expect("invariant: a head is used only if the merge replaces its versions");
                 (envelope, entries, concurrent, MergeEffect::AlreadyStored { queued_write: old.queued_write })
             }
-            // The incoming object takes the row's place. `is_as_sent` means that nothing was removed from it.
+            // The incoming object takes the row's place. `is_as_sent` means that the merge removed nothing from it.
             MergedRow::Replaced { ref row, is_as_sent } => {
                 let envelope = match incoming {
                     Some(incoming) if is_as_sent => in_own_buffer(incoming, sender),
@@ -104,8 +121,9 @@ impl MergedObject {
         matches!(self.effect, MergeEffect::Changed)
     }
 
-    /// Whether the merge counts against the room for copies, the disk space that repairs and transfers may use.
-    /// `needed` is `Deletes` if the incoming object is a delete, and `Everything` if it has a value.
+    /// Whether the merged row is charged to the budget of disk space that repairs and partition transfers have.
+    ///
+    /// `needed` describes the incoming object: it is `Everything` if that has a value, and `Deletes` if it has none.
     pub(super) fn takes_room(&self, needed: AllowedWrites) -> bool {
         match self.replaced {
             ReplacedRow::Nothing => true,
@@ -120,7 +138,7 @@ impl MergedObject {
 
 /// Returns the envelope in a buffer that holds nothing else, so that storing it keeps no other memory in use.
 fn in_own_buffer(envelope: &Bytes, sender: MergeSender) -> Bytes {
-    // The rows in a page of a partition transfer (`MergeSender::Source`) have their own buffers. Other envelopes are slices
-    // of a large network buffer.
+    // The rows of a partition transfer (`MergeSender::Source`) have their own buffers. Other envelopes are slices of a
+    // large network buffer.
     if sender == MergeSender::Source { envelope.clone() } else { Bytes::copy_from_slice(envelope) }
 }

@@ -1,7 +1,12 @@
 //! Finds the nested records that `rondo load --records` points to, in JSON of any length.
 //!
 //! `Walker` is a cursor that moves through the JSON value by value. `NestedRecords` uses it to follow a JSON Pointer:
-//! in `{"data":{"users":[A,B]}}`, the pointer `/data/users` gives the records A and B.
+//! in `{"page":1,"data":{"users":[A,B]}}`, the pointer `/data/users` gives the records A and B. At each value, it does
+//! one of three things:
+//!
+//! - It *enters* a container along the pointer: the outer object, `data` and `users`.
+//! - It *takes* the text of a record: A and B. A record has a size limit.
+//! - It *skips* anything else, of any size: `page`.
 //!
 //! Serde's own stream cannot be used for this: it can neither limit the size of a value nor pause between two nested
 //! values. A file can contain several top-level values, called *documents* here, such as the pages from an API.
@@ -97,12 +102,12 @@ impl Walker {
         self.open.push(OpenContainer { closing_bracket, values: 0 });
     }
 
-    /// Validates and skips a value. Returns its length, which is exact only up to the size limit of a record.
+    /// Validates and skips a value. Returns its length, or just some length above `bytes_max` if it is longer.
     pub(crate) fn skip(&mut self) -> Result<usize, FatalReadError> {
         let line = self.line;
         let text = self.read_value(usize::MAX)?;
 
-        // Only the start of a longer value is in memory, so it passes as long as its brackets close.
+        // Only the start of a longer value is in memory, so it is accepted as long as its brackets close.
         if text.len() <= self.bytes_max
             && let Err(error) = serde_json::from_slice::<IgnoredAny>(&text)
         {
@@ -112,7 +117,7 @@ impl Walker {
         Ok(text.len())
     }
 
-    /// Returns the text of a value, without validating it.
+    /// Returns the text of a value, without validating it. Fails if it is longer than `bytes_max`.
     fn take(&mut self) -> Result<Vec<u8>, FatalReadError> {
         self.read_value(self.bytes_max)
     }
@@ -140,8 +145,10 @@ impl Walker {
         Ok(name)
     }
 
-    /// Reads a value, and fails if the kept text exceeds `length_max`. Beyond `self.bytes_max`, the value is consumed
-    /// but not kept, so that `skip` can pass a value of any size.
+    /// Consumes a value, and returns its text. The text stops growing once it is longer than `self.bytes_max`.
+    ///
+    /// A text longer than `length_max` is an error. `take` passes `self.bytes_max`, and so gets a whole value or an
+    /// error. `skip` passes `usize::MAX`, and so gets only the start of a long value.
     fn read_value(&mut self, length_max: usize) -> Result<Vec<u8>, FatalReadError> {
         let line = self.line;
         let mut text = Vec::new();
@@ -257,7 +264,7 @@ pub(crate) struct NestedRecords {
     /// The names and indexes along the pointer.
     steps: Vec<String>,
 
-    /// The first line of the current document, as long as its list has not been found.
+    /// The number of the line on which the current document begins. `None` once its list has been found.
     document_without_list: Option<u64>,
 }
 
@@ -286,6 +293,7 @@ impl NestedRecords {
                 self.document_without_list = Some(line);
             }
 
+            // A value at depth 1 must match the first step of the pointer, and so on.
             let is_along_pointer = is_document || value.name == self.steps[value.depth - 1];
             if !is_along_pointer || !value.is_container() {
                 self.walker.skip()?;

@@ -1,6 +1,13 @@
 //! Reads the input of `rondo check`, which has a JSON object for each operation of a client.
 //!
+//! ```text
+//! {"client":"3","key":"apple","op":"write","value":"b","begin":12.5,"end":14.0,"result":"ok"}
+//! ```
+//!
 //! Each line is validated by itself. The operations are then grouped by key, because each key is checked separately.
+//! Transactions span keys, and are collected apart. They use each key either as a *list* of integers, to which they
+//! append, or as an *account*, to whose balance they add.
+//!
 //! docs/reference/cli.md describes the format.
 
 use std::collections::BTreeMap;
@@ -147,6 +154,7 @@ pub(super) fn read(path: &Path) -> Result<Histories, Failure> {
 }
 
 fn open(path: &Path) -> io::Result<Text> {
+    // `input::open` returns `None` for the path `-`.
     match input::open(path)? {
         Some(file) => input::text(file),
         None => input::text(io::stdin()),
@@ -155,8 +163,8 @@ fn open(path: &Path) -> io::Result<Text> {
 
 /// Parses a whole file. An error begins with the number of its line.
 fn parse(text: Text) -> Result<Histories, String> {
-    // The scanner splits the text into JSON objects. In the files of `rondo load`, an object can be an *envelope*
-    // around an array of records. Here every object is one operation.
+    // The scanner splits the text into JSON objects. `is_envelope` would tell it that an object only wraps an array of
+    // records, which never happens here: every object is one operation.
     let is_envelope = |_: &[u8]| false;
     let mut scanner = Scanner::new(text, LINE_BYTES_MAX, is_envelope);
     let mut parsed = Vec::new();
@@ -181,6 +189,7 @@ fn parse(text: Text) -> Result<Histories, String> {
     }
 
     let histories = group_by_key(parsed);
+    // A key must have only one use: as a list, as an account, or outside transactions. Each has its own checker.
     histories.transactions.check_key_uses(|key| histories.keys.contains_key(key))?;
     Ok(histories)
 }
@@ -216,6 +225,7 @@ fn parse_transaction(line: Line) -> Result<Request, String> {
         return Err("a transaction has its keys and values in `read`, `append` and `add`".into());
     }
 
+    // The outcome starts as `Unknown`. `group_by_key` turns that into `Done` if the line has a response.
     let mut transaction = transactions::from_fields(line.read, line.append, line.add)?;
     if matches!(line.result, LineResult::Refused | LineResult::NotApplied) {
         transaction.outcome = Outcome::NotApplied;

@@ -3,12 +3,15 @@
 //! The status of the cluster recommends one of three [`WayOut`]s. From the mildest to the most drastic, they are:
 //!
 //! 1. Remove the members, so that the others take over their partitions.
-//! 2. Replace them with empty nodes of the same names.
+//! 2. Replace them with empty nodes of the same names, if too few members would remain, or their disks are too small.
 //! 3. Recover the cluster from the survivors, which may lose acknowledged writes. `rondo recover` reports that loss
 //!    with [`lost_partitions`].
 //!
-//! The input is the values of N and W that are in use (`Writes`), and the results of each member's checks of itself
-//! (`OwnFindings`).
+//! For example, a partition has the replicas n1, n2 and n3, and W=2. If only n1 is down, n2 or n3 has every
+//! acknowledged write, so n1 can be removed or replaced. But if n2 is also waiting for a refill, a write that only n1
+//! and n2 have acknowledged may be gone, and the way out is a recovery.
+//!
+//! `findings` has the results of each member's checks of itself, such as the partitions in which it waits for a refill.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +28,7 @@ use crate::problem::{Problem, WayOut};
 impl WayOut {
     /// Chooses the mildest of the three ways that the cluster would accept for the members that are down.
     pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, OwnFindings>) -> Self {
+        // A member with `Role::Lost` has been given up already. Any other is *serving* unless it is down.
         let members = view.topology().members().iter();
         let down = members.filter(|member| member.role != Role::Lost && !is_serving(view, member.id));
         let removals = Vec::from_iter(down.map(|member| Change::Remove(member.id)));
@@ -50,7 +54,7 @@ fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &
         return true;
     }
 
-    // Every region with replica slots needs a survivor.
+    // Every region with replica slots (`places`) needs a survivor.
     for (region, _) in topology.places().iter() {
         let mut members = topology.members().iter().filter(|member| member.region() == Some(region));
         if !members.any(|member| survives(member.id)) {
@@ -62,7 +66,8 @@ fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &
         return false;
     }
 
-    // The cluster refuses a removal after which some partition would have lost a majority of its replicas (T8).
+    // The cluster refuses a removal after which some partition would have lost a majority of its replicas (T8). Each
+    // removal is checked as if all the others had been made.
     if removals.iter().any(|removal| topology.check_majorities(removals, removal, &writes.factors).is_err()) {
         return true;
     }
@@ -87,6 +92,8 @@ fn lacks_space_to_take_over(findings: &BTreeMap<NodeId, OwnFindings>) -> bool {
 }
 
 /// An N and a W, which together say which replicas may have acknowledged a write.
+///
+/// A `ReplicationFactor` is a plain N. A `Replication` is the N before and after a resize, which are usually the same.
 type WriteLevel = (Replication, ConsistencyLevel);
 
 /// The combinations of N and W with which a cluster acknowledges writes.
@@ -106,6 +113,7 @@ impl Writes {
 
         let mut buckets = BTreeMap::<WriteLevel, Vec<String>>::new();
         for (name, bucket) in listed_buckets.into_iter().chain([other_buckets]) {
+            // `first_n` is the N with which the bucket was created. The view applies any resize since then.
             let n_in_force = view.replication(&name, observer.buckets.get(&name).first_n());
             buckets.entry((n_in_force, bucket.w)).or_default().push(name);
         }
@@ -121,7 +129,7 @@ impl Writes {
 
 /// Counts the partitions that lose data at any of these levels if only the members that `survives` selects remain.
 ///
-/// A partition is `without_survivor` if all its replicas are lost. It is `without_quorum` if some write may have been
+/// A partition is `without_survivor` if no replica of it survives. It is `without_quorum` if some write may have been
 /// acknowledged only by replicas that no longer have it.
 pub fn lost_partitions(
     topology: &Topology,
@@ -144,6 +152,7 @@ pub fn lost_partitions(
     lost
 }
 
+/// Whether no replica of the partition survives. While it moves, only the replicas that reads ask (`read_set`) count.
 fn has_no_survivor(
     topology: &Topology,
     partition: PartitionId,
@@ -154,8 +163,8 @@ fn has_no_survivor(
     !replicas.iter().any(|replica| survives(*replica))
 }
 
-/// Whether an acknowledged write may be gone: a lost replica is in some write quorum whose members may all lack the
-/// write now.
+/// Whether an acknowledged write may be gone: some replica does not survive, and the replicas that may lack the write
+/// are enough to have acknowledged it.
 fn may_lose_writes(
     topology: &Topology,
     partition: PartitionId,
@@ -163,15 +172,15 @@ fn may_lose_writes(
     findings: &BTreeMap<NodeId, OwnFindings>,
     survives: &impl Fn(NodeId) -> bool,
 ) -> bool {
-    // A survivor that waits for a refill may have lost a write that it acknowledged together with a lost replica.
+    // A survivor may lack a write that it has acknowledged if it waits for a refill of the partition, or has not sent
+    // its findings (`may_lack`).
     let may_lack_write =
         |replica| !survives(replica) || findings.get(&replica).is_some_and(|found| found.may_lack(partition.0));
 
     let placement = topology.placement(partition, n);
-    // For example, with N=3 and W=2, n1 and n2 may have acknowledged a write. If n1 is lost and n2 waits for a refill,
-    // the replicas that may lack the write form a quorum, and so no copy may be left.
     let mut lost_replicas = placement.read_set().iter().filter(|replica| !survives(**replica));
 
+    // A local quorum consists of replicas in one site, so the quorum is tried for the site of each lost replica.
     lost_replicas.any(|replica| {
         // During a move, a write quorum includes the new replicas. But earlier writes are only on the replicas that
         // reads ask, so W is counted among those (`LevelUse::Read`).

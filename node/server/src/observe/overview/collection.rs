@@ -2,11 +2,18 @@
 //! (`overview/checks.rs`). The status of the cluster is built from them, and so is the decision whether a member may
 //! stop.
 //!
-//! The same requests serve two further purposes: `survey` fetches fresh findings together with each member's report of
-//! its activity, and `was_replica_behind` looks only at the *backlogs*, the writes that replicas are known to lack.
+//! A member's findings are mainly its `problems`, and its *backlogs*: the replicas that it knows to lack writes. Its
+//! *report* is something else: figures on its activity, whether it is drained, and which peers it sees as up.
 //!
-//! `Reporter` reports on this node, and `Overview` asks the other members. Its method `ask` sends a `ReportRequest` to
-//! several members, and returns the responses that arrive.
+//! ```text
+//! method               collects                 reuses recent responses   used for
+//! findings             findings                 yes                       the status of the cluster
+//! survey               findings and reports     no                        whether a member may stop
+//! was_replica_behind   only backlogs            no                        whether a bucket's usage is complete
+//! ```
+//!
+//! `Reporter` describes this node, and `Overview` asks the other members. `Overview::ask` sends a `ReportRequest` to
+//! those of the given members that are not down, and returns the responses that arrive within a second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +35,7 @@ use crate::problem::Problem;
 /// How long to wait for the findings of a *doubtful* member: one that is suspect, or fails this node's requests.
 const DOUBTFUL_WAIT_MAX: Duration = Duration::from_millis(750);
 
-/// A member checks at least this often whether a replica lacks writes. Its reports can be off by that much.
+/// A member checks at least this often whether a replica lacks writes. The times it gives can be off by that much.
 const BACKLOG_NOTICED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Asks a member for its findings, with the request that all members of this cluster version know.
@@ -89,6 +96,7 @@ impl Overview<'_> {
         let mut reports = self.ask::<BacklogReport>(view, others(view), &ReportRequest::Backlogs).await;
         reports.insert(view.this(), self.reporter.parts.anti_entropy.backlog_report());
 
+        // `since_last` is how long ago the member last knew of a replica that lacked writes.
         let mut times_since_behind = reports.values().filter_map(|report| report.since_last);
         times_since_behind.any(|since| since <= within + BACKLOG_NOTICED_WITHIN)
     }
@@ -115,15 +123,16 @@ impl Overview<'_> {
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, OwnFindings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
 
-        // A member is *sound* if it is up and responds to this node's requests. The others are doubtful.
+        // A member is *sound* if gossip says that it is up, and it is not failing this node's other requests
+        // (`replicas.is_silent`). The others are doubtful. The `is_silent` of the findings means something else: that
+        // the member has not responded to the requests below.
         let is_sound = |node: &NodeId| view.liveness(*node) == Liveness::Up && !self.driver.replicas.is_silent(*node);
         let sound = expected.iter().copied().filter(is_sound);
         let doubtful = expected.iter().copied().filter(|node| !is_sound(node));
         let sound_in_regions = sound.clone().filter(|node| view.region(*node).is_some());
 
         // Members in regions get two more questions. `Lags` asks how many seconds each other region is behind the
-        // member. `Reach` asks which regions it cannot reach, and in which of the partitions that await a refill its
-        // reads still count.
+        // member. `Reach` asks which regions it cannot reach, and how far its refill has got.
         let (findings_of_sound, mut backlogs, mut lags, mut reaches, findings_of_doubtful) = tokio::join!(
             self.ask_each_for_findings(view, sound.clone()).join_all(),
             self.ask::<BacklogReport>(view, sound, &ReportRequest::Backlogs),

@@ -5,7 +5,14 @@
 //! other replicas. The leader then starts an election and sends them all again, so the work grows much faster than the
 //! number of keys. A step is therefore split into *chunks*, whose rows fit into a *window* of a fixed number of bytes.
 //!
-//! This node knows only the sizes of rows of which it is a replica. It takes the others to be of the mean known size.
+//! With a window of 2 MiB, for example, five rows of 900 KiB are written in chunks of two, two and one.
+//!
+//! `Driver::reserve` looks for the sizes in three places, the cheapest first. A row whose size stays unknown is taken
+//! to be of the mean known size.
+//!
+//! 1. `stored_bytes`: this node's memory, for the keys of which it is a replica.
+//! 2. `measure`: this node's disk, for a few of those keys.
+//! 3. `sample`: reads of a few keys from their replicas, only for a transaction that writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +31,8 @@ use crate::request::drive::Driver;
 /// The size of a sample. Up to this many keys of unknown size are measured on this node's disk. If more than this many
 /// are still unknown, a transaction that writes reads another sample from the replicas.
 const SAMPLE_KEYS: usize = 8;
-/// The window for resolving the intents of another coordinator.
+/// The window for resolving intents that another transaction has left. A transaction's own window comes from the
+/// node's memory budget.
 const RESOLVING_WINDOW_BYTES: usize = 2 << 20;
 /// The rate at which even a busy cluster is assumed to replicate rows.
 const BYTES_PER_SECOND_MIN: f64 = 4e6;
@@ -69,7 +77,8 @@ impl TransactionSizes {
         }
     }
 
-    /// The memory for holding all values, with a margin for the rows of unknown size.
+    /// The memory that a read-only transaction needs: for all its values, with a margin for each row of unknown size.
+    /// No transaction may read more than `READ_BYTES_MAX`.
     pub(super) fn bytes_to_read(&self, budget: &MemoryBudget) -> usize {
         let margin = self.window.min(self.unknown().count() * budget.unknown_value_bytes());
         READ_BYTES_MAX.min(self.estimated_total() + margin)
@@ -91,7 +100,7 @@ impl TransactionSizes {
         self.rows.values().flatten().copied().max().unwrap_or(0)
     }
 
-    /// How much longer than with small rows a healthy coordinator may need.
+    /// The extra time that a healthy coordinator may need for the chunks after the first. Zero if there is only one.
     pub(crate) fn time_to_write(&self) -> Duration {
         let bytes_after_first_chunk = self.estimated_total().saturating_sub(self.window);
         let seconds = bytes_after_first_chunk as f64 / BYTES_PER_SECOND_MIN;
@@ -156,7 +165,8 @@ impl Driver {
         view.replicas(key.token(), n).contains(&view.this())
     }
 
-    /// The sizes of these keys, as far as this node knows them without the disk.
+    /// The sizes of these keys' rows, as far as this node knows them without the disk. The result has the window for
+    /// resolving intents, which `reserve` replaces.
     pub(crate) fn local_sizes<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> TransactionSizes {
         let rows = keys.map(|key| (key.clone(), self.stored_bytes(key))).collect();
         TransactionSizes { rows, window: RESOLVING_WINDOW_BYTES }
@@ -178,7 +188,7 @@ impl Driver {
 
         let only_reads = request.lines.iter().all(Line::reads);
         if !only_reads && sizes.unknown().count() > SAMPLE_KEYS {
-            // The values that the sample reads need memory too.
+            // The values that the sample reads need memory too, so one window is reserved first.
             if !self.resize_in_time(memory, sizes.window, request.deadline).await {
                 return None;
             }
@@ -191,7 +201,7 @@ impl Driver {
     }
 
     /// Resizes a reservation, and returns whether there was room. It waits for at most half of the remaining time, so
-    /// that the transaction can still finish.
+    /// that the transaction can still finish. `deadline` is an instant on this node's clock.
     pub(super) async fn resize_in_time(&self, memory: &Reservation, bytes: usize, deadline: Now) -> bool {
         let time_left = deadline.saturating_sub(self.clock.now());
         memory.resize(bytes, time_left / 2).await
