@@ -8,7 +8,16 @@
 //!    smallest id proposes a [`BootstrapRecord`], which describes the new cluster (`propose`).
 //! 3. When every initial member has accepted the proposal, the proposer commits it and tells the others (`commit`).
 //!
-//! A node that hears of an existing cluster asks to be admitted to it instead (`join`).
+//! A node that hears of an existing cluster, in a `Message::Formed`, asks to be admitted to it instead (`join`). So a
+//! node is in one of these situations:
+//!
+//! | `state` | situation | `tick` sends |
+//! |---|---|---|
+//! | `Free` | It looks for other candidates, or for a cluster. | introductions |
+//! | `Free`, with a `join_request` | It has heard of a cluster. | requests to join |
+//! | `Accepted`, its own proposal | It waits for the others to accept. | the proposal |
+//! | `Accepted`, another node's | It waits for the commit or the withdrawal. | requests for the outcome |
+//! | `Formed` | It has bootstrapped or joined a cluster. | the commit, to `unconfirmed` |
 //!
 //! The caller does the I/O. [`Bootstrap::tick`] returns the requests to send, [`Bootstrap::handle`] responds to another
 //! node's request, and [`Bootstrap::reply`] takes a response. Whenever [`Bootstrap::state`] has changed, the caller
@@ -42,7 +51,8 @@ const CANDIDATE_AGE_MAX: Duration = Duration::from_secs(5);
 const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(10);
 /// Interval between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between two rounds of commit messages. Members that wait for the outcome also ask for it.
+/// Interval between two rounds of commit messages. It can be long, because members that wait for the outcome also ask
+/// for it.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a member has declined. That member is bound to another proposal, so it would decline again at once.
 const PAUSE_AFTER_DECLINE: Duration = Duration::from_secs(1);
@@ -86,9 +96,10 @@ pub struct Bootstrap {
     this: NodeInfo,
     /// `None` if this node only joins a cluster, and never bootstraps one.
     options: Option<BootstrapOptions>,
-    /// The highest cluster version that this node's release supports.
+    /// The highest cluster version that this node's release supports. Its requests to join name this version.
     highest: ClusterVersion,
-    /// The highest cluster version with which this node would bootstrap a cluster.
+    /// The highest cluster version with which this node would bootstrap a cluster. Its upgrade settings can keep this
+    /// below `highest`.
     offered: ClusterVersion,
     seeds: Vec<String>,
     /// The node that has responded at each seed address.
@@ -97,6 +108,7 @@ pub struct Bootstrap {
     candidates: BTreeMap<NodeId, Candidate>,
     /// Addresses of candidates that other candidates have told this node about.
     indirect_candidates: BTreeMap<NodeId, String>,
+    /// Set on the proposer while it collects acceptances. The proposed record itself is in `state`.
     proposal: Option<Proposal>,
     /// On the proposer, the members that have not confirmed the commit yet.
     unconfirmed: BTreeSet<NodeId>,
@@ -179,6 +191,7 @@ impl Bootstrap {
         if let Some(admission) = self.waiting_for_admission() {
             return admission;
         }
+        // An obstacle is a duplicate name, or bootstrap settings that differ between the candidates.
         if self.formed().is_none()
             && let Some(obstacle) = self.obstacle().or_else(|| self.failure.clone())
         {

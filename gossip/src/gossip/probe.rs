@@ -7,7 +7,19 @@
 //! 3. If no helper reaches the member, the node *accuses* it: it tells the cluster that the member is unreachable.
 //!    `suspect.rs` decides when an accused member is down.
 //!
-//! Every node has both roles: it probes for itself, and it helps others.
+//! Every node has both roles. Its own probes are in `probes`, and those that it makes as a helper are in
+//! `indirect_probes`. For example, A probes C with the helper B:
+//!
+//! ```text
+//! A -> C  exchange                  probe               no answer in time
+//! A -> B  AskProbe(C)               ask_helpers
+//! B -> C  exchange                  on_probe_request    no answer in time
+//! B -> A  ProbeReport: not reached  end_indirect_probe
+//! A names A and B as C's accusers   fail_probe
+//! ```
+//!
+//! Usually C answers the first exchange, and `on_sign_of_life` ends the probe. All times are readings of `self.now()`,
+//! a clock that stands still while this process is paused.
 //!
 //! A node that is slow itself would accuse healthy members. So `local_health` counts the signs of that as penalty
 //! points, and each point lengthens this node's timeouts.
@@ -69,13 +81,15 @@ impl Gossip {
             return;
         }
 
-        // Ticks can be late. The turns keep their rate, but at most one missed turn is made up for.
+        // Ticks can be late. With a turn every 100 ms, a turn that was due at 1,000 and is taken at 1,030 leaves the
+        // next one at 1,100. If it is taken only at 1,500, the next one is due at once, and the other missed turns are
+        // dropped.
         let turn_interval = self.options.turn_interval();
         let tolerance = turn_interval / 2;
         self.next_turn = (self.next_turn + turn_interval).max(now.saturating_sub(tolerance));
 
-        // In a small cluster, the rotation is shorter than a heartbeat interval. A member is still contacted only once
-        // in each interval.
+        // Wait if this member has had its turn less than a heartbeat interval ago. That happens in a small cluster,
+        // where a whole rotation takes less than the interval.
         let node = self.rotation[self.turn % self.rotation.len()];
         if let Some(&last_contact) = self.last_contact.get(&node)
             && now + tolerance < last_contact + self.options.heartbeat()
@@ -103,7 +117,8 @@ impl Gossip {
         self.probes.insert(node, Probe { deadline, helpers: None });
     }
 
-    /// Whether another failed probe of this member would change nothing.
+    /// Whether another failed probe of this member would change nothing: it is unknown, down, or already accused by
+    /// this node (`accusations`).
     fn is_known_unreachable(&self, node: NodeId) -> bool {
         let Some(member) = self.members.get(node) else { return true };
         if member.down || self.accusations.contains_key(&node) {
@@ -116,7 +131,8 @@ impl Gossip {
         self.locally_down.contains(&node) && self.members_up().is_empty()
     }
 
-    /// The extra time that a probe of a far member gets: two round trips, which is enough to resend a lost packet.
+    /// The extra time that a probe of a far member gets: two round trips, which is enough to resend a lost packet. Zero
+    /// for a near member, which has no entry in `distances`.
     fn travel_time(&self, node: NodeId) -> Duration {
         let round_trip = self.distances.get(&node).copied().unwrap_or_default();
         2 * round_trip
@@ -140,8 +156,8 @@ impl Gossip {
     fn ask_helpers(&mut self, node: NodeId) {
         let helpers = self.choose_helpers(node);
 
-        // The request goes to a helper, and from there to the member. The second leg is at most as long as the route
-        // from the helper to the member by way of this node.
+        // The request goes to a helper, and from there to the member. This node does not know the distance between
+        // those two, so it assumes the worst case: from the helper back to this node, and on to the member.
         let to_helper = helpers.iter().map(|&helper| self.travel_time(helper)).max().unwrap_or_default();
         let helper_to_member = to_helper + self.travel_time(node);
 
@@ -270,6 +286,7 @@ impl Gossip {
     /// Notes that an exchange has arrived from a member, in a request or a reply. That ends every probe of the member.
     pub(super) fn on_sign_of_life(&mut self, from: NodeId) {
         let now = self.now();
+        // The φ failure detector learns from these times how long the member is usually silent.
         if let Some(arrivals) = self.arrivals.get_mut(&from) {
             arrivals.arrived(now);
         }
@@ -277,8 +294,8 @@ impl Gossip {
         self.probes.remove(&from);
         self.locally_down.remove(&from);
 
-        // If this node has accused a live member, it may be slow itself. The accusation stays in the member table: this
-        // node's exchanges tell the member of it, so that the member can refute it.
+        // If this node has accused a live member, it may be slow itself. Only its own entry in `accusations` is
+        // removed. The gossiped list of accusers in `members` stays until the member hears of it and refutes it.
         let was_accused = self.accusations.remove(&from).is_some();
         if was_accused {
             self.local_health.add_points(1);
@@ -304,8 +321,8 @@ impl Gossip {
             let accusation = self.accusations.get_mut(&node).expect("invariant: the accusation was found above");
             accusation.next_probe = now + self.options.heartbeat();
 
-            // An old accusation is spread again, because every message about it may have been lost. Each accuser would
-            // then wait for ever for a second one.
+            // `updates.push` queues an old accusation to be spread again, because every message about it may have been
+            // lost. It takes two accusers to mark a member down, and each would wait for ever to hear of the other.
             let accused_for = now.saturating_sub(accusation.since);
             if accused_for >= self.options.suspicion_max() {
                 self.updates.push(node);

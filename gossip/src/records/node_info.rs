@@ -5,6 +5,10 @@
 //! ([`RecordVersion`]). A record with a higher stamp replaces the old one as a whole (G4). When other nodes *accuse* a
 //! node of being unreachable, they name its stamp. So a node that is alive refutes all accusations by raising its
 //! stamp.
+//!
+//! Two fields rise with every start of the process. `incarnation` is set from the beginning, and orders the node's
+//! records. `start` is set only once the process serves requests, and decides which of two processes with the same id
+//! may go on.
 
 use std::net::SocketAddr;
 
@@ -73,9 +77,10 @@ impl NodeInfo {
     /// Raises this record's stamp, so that it is higher than both its present value and `above`, such as the stamp that
     /// an accusation names.
     pub(crate) fn raise_stamp(&mut self, above: RecordVersion) {
-        // The step depends on the address. Two processes that start from copies of one data directory have the same id
-        // and stamp, and member tables are compared by their stamps alone. With equal steps, no member would notice
-        // that there are two different records, although one of the processes must exit (G11).
+        // The step depends on the address, for a rare case: two processes that start from copies of one data directory
+        // have the same id and stamp, and the older one must exit (G11). Members compare records only by their stamps.
+        // If both processes raised theirs by 1, the stamps would stay equal, and no member would notice the second
+        // record.
         let address = format!("{} {:?}", self.peer_addr, self.peer_socket);
         let step = 1 + xxh3_64(address.as_bytes()) % HEARTBEAT_STEP_MAX;
 

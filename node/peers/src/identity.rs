@@ -1,7 +1,10 @@
 //! What this node presents to its peers: its id and cluster, its secrets and certificates, and its versions.
 //!
-//! Both ends of a handshake read the [`Identity`]. The server updates it while the node runs, for example when the node
-//! joins a cluster. A *wire version* is a version of the format of batches, on which two nodes agree in the handshake.
+//! Each connection between nodes begins with a handshake, in which each end presents its [`Identity`]. The server
+//! updates the identity while the node runs, for example when the node joins a cluster.
+//!
+//! Nodes send replica operations to each other in *batches*. A *wire version* is a version of their format, and the
+//! handshake picks the highest that both ends offer. Wire versions have the same numbers as cluster versions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -74,17 +77,19 @@ impl Identity {
         self.tls.as_ref()
     }
 
-    /// Replaces the versions of batches that this node offers, for tests with nodes of other releases.
+    /// Replaces the wire versions that this node offers, for tests with nodes of other releases.
     #[must_use]
     pub fn with_wire(self, wire: WireVersions) -> Self {
         Self { wire, ..self }
     }
 
+    /// All wire versions that this node knows, whatever the cluster version.
     pub(super) fn wire(&self) -> WireVersions {
         self.wire
     }
 
-    /// The wire versions that members may use with each other: none below the cluster version.
+    /// The wire versions that members may use with each other: none below the cluster version. If this release knows 2
+    /// to 9 and the cluster version is 7, they are 7 to 9.
     pub(super) fn wire_of_members(&self) -> WireVersions {
         let lowest = self.wire.lowest.max(self.cluster_version().0);
         WireVersions { lowest, ..self.wire }

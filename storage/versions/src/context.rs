@@ -9,6 +9,16 @@
 //! except one unseen sibling" in two entries, whereas a vector plus dots would grow with every write of a client that
 //! never reads (`docs/internals/versions.md#dotted-version-vectors`).
 //!
+//! A `Range` excludes its lower bound. A context with the counters 1, 2, 3 and 7 of the actor A has two ranges:
+//!
+//! ```text
+//! { actor: A, after: 0, upto: 3 }   { actor: A, after: 6, upto: 7 }
+//! ```
+//!
+//! Most queries begin with `range_at`, which finds the actor's first range that ends at or above a counter, and then
+//! check where that range begins. For the counter 5 it finds the second range, whose `after` shows that 5 is not
+//! covered.
+//!
 //! Clients get a context in a *token*, the text of the `Rondo-Context` header, whose size is limited. `fitted` and
 //! `thin_out` keep a client's context small by leaving out ranges.
 
@@ -62,7 +72,7 @@ impl CausalContext {
         other.ranges.iter().all(|range| self.covers_range(range))
     }
 
-    /// Returns true if the context covers any write of the dot's actor from the counter `first` up to the dot.
+    /// Returns true if the context covers any counter of `last.actor` in `first..=last.counter`.
     pub(crate) fn has_any(&self, first: u64, last: Dot) -> bool {
         first <= last.counter && self.range_at(last.actor, first).is_some_and(|range| range.after < last.counter)
     }
@@ -177,8 +187,8 @@ impl CausalContext {
         self.ranges.retain(|range| is_kept(range.actor));
     }
 
-    /// Shortens each range from its beginning, as far as `known` covers it. No range is split, so the context never
-    /// grows.
+    /// Removes the beginning of each range, as far as `known` covers it. Callers use it to drop the writes that every
+    /// replica has seen. Unlike `subtract`, it splits no range, so the context never grows.
     ///
     /// For example, if `known` covers the counters 1 to 5, the range 3 to 9 becomes 6 to 9. The range 3 to 9 stays as
     /// it is if `known` covers only 5 to 7.
@@ -193,7 +203,8 @@ impl CausalContext {
         self.ranges.retain(|range| range.after < range.upto);
     }
 
-    /// Removes each range that `known` covers, if `is_gone` holds for its actor. Returns whether there were any.
+    /// Removes the ranges of retired actors (`is_gone`), but only those that `known` covers completely. Returns whether
+    /// any was removed.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(ActorId) -> bool, known: &Self) -> bool {
         let before = self.ranges.len();
         self.ranges.retain(|range| !(is_gone(range.actor) && known.covers_range(range)));
@@ -226,9 +237,9 @@ impl CausalContext {
         self.encoded_len() <= ContextTokens::CONTEXT_BYTES_MAX
     }
 
-    /// Cuts the context to the size of a client's token. It prefers the ranges that cover the dots in `first`, and then
-    /// the newest. The client then counts as having seen less, which can leave an extra sibling but never loses a
-    /// write.
+    /// Drops ranges until the context fits into a client's token. It keeps the ranges that cover the dots in `first`
+    /// before all others, and then the newest. The client then counts as having seen less, which can leave an extra
+    /// sibling but never loses a write.
     pub(crate) fn fitted(self, first: impl IntoIterator<Item = Dot>) -> Self {
         if self.fits() {
             return self;
@@ -265,7 +276,7 @@ impl CausalContext {
         context
     }
 
-    /// Keeps only the first range of each actor, and its latest ones.
+    /// Keeps only the first range of each actor, and its latest 64.
     ///
     /// A client that never reads gains a range whenever another client has written between two of its writes. Leaving
     /// out the old ranges matters only at a replica that has missed all the later writes. That replica then shows an

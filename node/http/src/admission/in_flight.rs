@@ -1,8 +1,8 @@
 //! Fixed limits on the requests and bytes in flight, which protect the node's memory.
 //!
 //! Admission control takes a part of a limit for a request ([`Limits::take`]), and the part is returned when its
-//! [`HeldShare`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has
-//! one. An `InFlight` is one set of these counters, and the token's set is in the client's `sender`.
+//! [`HeldShare`] is dropped. Every amount is counted twice, in two sets of counters (`InFlight`): the node's, and that
+//! of the client's access token. `Client::sender` returns the token's state, or `None` for a client without a token.
 //!
 //! One access token cannot use up a limit: it may hold at most three times the amount that remains free. With a limit
 //! of 700, one token can thus hold 525 and leave 175 free, and two can hold 300 each and leave 100. (Choudhury and
@@ -33,7 +33,7 @@ pub(crate) struct Limits {
 const LISTINGS_MAX: u64 = 512;
 /// A GET holds its value about this many times: once from each replica, and in the response.
 const READ_COPIES: u64 = 4;
-/// At least this many GETs fit into the limit, because the estimate for one GET is capped accordingly.
+/// One GET counts as at most `bytes_max / READS_MIN`, so that at least this many fit into the limit.
 const READS_MIN: u64 = 128;
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: u64 = 3;
@@ -46,8 +46,9 @@ pub(super) enum LimitedResource {
     UploadBytes,
     ReadBytes,
     ResponseBytes,
-    /// Transactions that wait for a hot key may use half of the limits on uploads and requests. The rest stays free
-    /// for other keys.
+    /// The bytes of transactions that wait for a hot key. The limit is half of `bytes_max`, so that room remains for
+    /// other keys. The caller counts each transaction as at least `bytes_per_request`, so they also stay within half of
+    /// `requests_max`.
     QueuedBytes,
 }
 
@@ -113,7 +114,8 @@ impl Limits {
         }
     }
 
-    /// The size of the largest upload that leaves room for other access tokens.
+    /// The size of the largest upload: three quarters of the limit with an access token, which leaves room for other
+    /// tokens, and otherwise the whole limit.
     pub(crate) fn upload_bytes_max(&self, client: &Client) -> usize {
         let left_for_others = if client.sender().is_some() { self.bytes_max / (SHARE_FACTOR + 1) } else { 0 };
         (self.bytes_max - left_for_others) as usize
@@ -188,6 +190,7 @@ impl HeldShare {
             return Err(refusal(reason, format!("{held} {are} in flight, and the limit is {max}")));
         }
 
+        // The token may hold three times what remains free. Its only request is exempt from this rule.
         let free = max.saturating_sub(total);
         if others_of_token > 0 && others_of_token + amount > free.saturating_mul(SHARE_FACTOR) {
             let held = counted(others_of_token, one, many);

@@ -2,16 +2,17 @@
 //! (docs/internals/catalogue.md#converting-a-bucket).
 //!
 //! A bucket's *kind* is what it stores: plain values, documents or registers. These are stored differently, so every
-//! key has to be written anew. One node, the *runner*, does that in four steps. The bucket is *closed* to clients
-//! during the first three.
+//! key has to be written anew. One node, the *runner*, does that in four steps. The bucket is *closed* during the first
+//! three: the nodes refuse its clients' requests.
 //!
 //! 1. *Draining*: the members finish the writes and transactions that are under way.
-//! 2. *Copying*: the bucket is fenced, and its keys are copied to a temporary *staging bucket*.
+//! 2. *Copying*: the replicas refuse writes too, and the keys are copied to a temporary *staging bucket*.
 //! 3. *Filling*: the bucket begins its next generation, which drops the old rows, and the keys are written back.
 //! 4. *Cleaning*: the bucket is open again, and the staging bucket is deleted.
 //!
-//! The step is recorded in the bucket's entry in the catalogue, so another node can take over if the runner fails. It
-//! undoes a conversion in the first two steps, and resumes one in the last two.
+//! The step is recorded in the bucket's entry in the catalogue, so another node can take over if the runner fails. In
+//! the first two steps, the bucket still has its old kind and rows, so the new runner undoes the conversion. In the
+//! last two, the bucket has its new kind, so the new runner resumes.
 //!
 //! This file has the operator's entry points: planning, beginning and cancelling a conversion, and its status.
 //!
@@ -66,8 +67,10 @@ const FAILURES_MAX: usize = 100;
 /// A disk holds the staging bucket and the new rows before it has freed the old ones.
 const COPIES_ON_DISK: u64 = 2;
 
-/// What an operator has asked for. It is kept only in the memory of the node that received the request. That is enough,
-/// because only the first two steps need it, and they are undone if this node stops.
+/// What an operator has asked for, on its way from `begin_conversion` to the worker.
+///
+/// An order is kept only in the memory of the node that received the request. That is enough, because only the first
+/// two steps need it, and they are undone if this node stops.
 #[derive(Clone, Debug)]
 struct Order {
     /// The properties to change.
@@ -104,7 +107,7 @@ pub enum Cancellation {
 }
 
 impl Service {
-    /// Whether a conversion keeps clients out of this bucket.
+    /// Whether a conversion keeps clients out of this bucket: it is closed, or it is a staging bucket.
     pub fn is_converting(&self, name: &str) -> bool {
         // Ask the store, whose own copy of the bucket's state (its *rule*) decides whether requests are admitted.
         let step = self.driver.local.store().buckets().rule_of(name).conversion;
@@ -113,7 +116,10 @@ impl Service {
     }
 
     /// Says what a conversion would do, and checks that the new kind can hold the keys that follow `after`. Changes
-    /// nothing. It checks keys for about a second, and the caller continues from the plan's `next`.
+    /// nothing.
+    ///
+    /// `fields` has the properties to change. One call checks keys for about a second. If keys remain, the caller calls
+    /// again with the plan's `next` as `after`.
     pub async fn plan_conversion(
         &self,
         name: &str,
@@ -196,6 +202,8 @@ impl Service {
             });
             let result = editing.await;
 
+            // `begin` returns false if the bucket has meanwhile got the wanted kind and N. `edit` pairs that result
+            // with the members that have applied the edit.
             let has_begun = matches!(result, Ok((true, _)));
             if !has_begun {
                 shared.conversions.orders.lock().remove(&conversion.id);
@@ -205,7 +213,7 @@ impl Service {
         beginning.await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
 
-    /// Ends the conversion of a bucket, if it has one. `by` names the sender in the event about lost keys.
+    /// Ends the conversion of a bucket, if it has one. `by` says who has cancelled it, for the event history.
     pub async fn cancel_conversion(
         &self,
         name: &str,
@@ -226,7 +234,8 @@ impl Service {
         tracing::warn!(bucket = name, ?step, lost_keys, "an operator has cancelled the conversion");
         self.shared.conversions.note_failure(name, "an operator has cancelled it".into());
 
-        // Lost keys appear in the event history like a delete of many keys.
+        // `lost_keys` is set if the cancellation has dropped keys that were not written back yet. They appear in the
+        // event history like a delete of many keys.
         if let Some(keys) = lost_keys {
             let range = "at most that many were lost when its conversion was cancelled".into();
             self.note_range_delete(RangeDelete { bucket: name.into(), range, keys, is_complete: true, by });
@@ -246,6 +255,7 @@ impl Service {
         });
         let failure = self.shared.conversions.failures.lock().get(name).cloned();
 
+        // The partitions in which the bucket still has fewer replicas than it will get.
         let pending_partitions = match self.view() {
             Some(view) => replicas::pending_partitions(&view, self.buckets().quorums(&view, name), bucket.n),
             None => 0,
@@ -262,8 +272,8 @@ impl Service {
             let why = "a conversion needs cluster version 11: finish the upgrade first (see `rondo upgrade`)";
             return Err(BucketError::NotConvertible(why.into()));
         }
-        // A linearizable bucket is lost if the cluster has given up most replicas of some of its keys. It then refuses
-        // requests until an operator accepts the loss.
+        // Rare: most replicas of some keys of this linearizable bucket are gone for good. The bucket then refuses
+        // requests until an operator restores it or accepts the loss.
         if self.is_lost(name) {
             let why = format!("{name} has lost keys: first run `rondo restore` or `rondo bucket accept-loss {name}`");
             return Err(BucketError::NotConvertible(why));
@@ -286,7 +296,7 @@ impl Service {
     }
 }
 
-/// The names of the members that do not serve requests, apart from those that were declared lost.
+/// The names of the members that do not serve requests, except those that an operator has declared gone for good.
 fn absent_members(view: &Arc<View>) -> Vec<String> {
     let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
     members.filter(|member| !is_serving(view, member.id)).map(|member| member.name.clone()).collect()

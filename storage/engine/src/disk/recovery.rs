@@ -7,8 +7,13 @@
 //!   one. None of them was acknowledged as durable. The log ends at the gap, and the rest is cut off.
 //! - **Damage.** The missing batches were on disk and are lost. Recovery reports that, and goes on after the gap.
 //!
-//! To tell them apart, every record states up to which batch everything was on disk when the record was written. A gap
-//! is damage if any record states that the first missing batch was on disk.
+//! To tell them apart, every record states up to which batch everything was on disk when the record was written
+//! (`durable`). A gap is damage if any record states that the first missing batch was on disk. For example:
+//!
+//! ```text
+//! [ batches 1-4 ]  [ unreadable ]  [ batches 7-9, durable: 4 ]   crash:  the log ends at 4
+//! [ batches 1-4 ]  [ unreadable ]  [ batches 7-9, durable: 6 ]   damage: 5 and 6 are lost, 7-9 are applied
+//! ```
 //!
 //! Recovery also makes the last records durable, because the previous process may not have synced them, and removes the
 //! segments that have no records.
@@ -40,8 +45,8 @@ pub(super) struct Recovered {
     pub(super) is_damaged: bool,
 }
 
-/// Passes every write after batch `flushed`, the last one that is in tables, to `apply`, oldest first. All of them are
-/// on disk when this returns.
+/// Passes every write after batch `flushed`, the last one that is in tables, to `apply`, oldest first and with its
+/// batch's sequence number. All of them are on disk when this returns.
 ///
 /// # Errors
 /// [`EngineError::Unopenable`]: the disk returned an error, or the log has content of an unknown format.
@@ -49,6 +54,7 @@ pub(super) fn recover(dir: &Path, flushed: u64, mut apply: impl FnMut(u64, Write
     let ids = segment::list(dir).map_err(|error| unopenable(dir, &error))?;
     let next_id = ids.last().map_or(1, |last| last + 1);
 
+    // The last batch that is in the tables or has been applied.
     let mut last_batch = flushed;
     let mut is_damaged = false;
     let mut last_durable = LastDurableBatch { dir, known: None };
@@ -79,6 +85,7 @@ pub(super) fn recover(dir: &Path, flushed: u64, mut apply: impl FnMut(u64, Write
     if let Some(finished) = previous {
         kept.trim_and_add(finished)?;
     }
+    // The log syncs a segment before it begins the next, so only the newest can have records that were not synced.
     if let Some(newest) = kept.newest {
         newest.rewrite_unsynced_records().map_err(|error| unopenable(&newest.path, &error))?;
     }
@@ -108,7 +115,8 @@ struct LastDurableBatch<'a> {
 }
 
 impl LastDurableBatch<'_> {
-    /// Returns the number. The first call reads every record of the segments `ids` to find it.
+    /// Returns the number. The first call reads every record of the segments `ids` to find it. Later calls ignore
+    /// `ids`: they are about later gaps, so the first call has read their segments too.
     fn find_in(&mut self, ids: &[u64]) -> Result<u64, EngineError> {
         if let Some(known) = self.known {
             return Ok(known);
@@ -134,7 +142,8 @@ struct RecoveredSegment {
     /// The whole file.
     bytes: Vec<u8>,
     content: SegmentContent,
-    /// The sequence number of the last batch in the tables, in this segment or in an earlier one.
+    /// How far the whole recovery had come at the end of this segment. Unlike `content.last_batch`, this includes the
+    /// batches in the tables and in earlier segments.
     last_batch: u64,
 }
 
@@ -217,7 +226,7 @@ fn has_data_from(bytes: &[u8], offset: usize) -> bool {
 pub(super) struct SegmentContent {
     /// The sequence number of the segment's last batch, or 0 if it has none.
     last_batch: u64,
-    /// The offset at which the log ends in this file.
+    /// The offset after the last record that belongs to the log. `START` if there is none.
     end: usize,
     /// The records from this offset on may not be on disk.
     unsynced_from: usize,
@@ -286,7 +295,8 @@ impl<'a> SegmentReader<'a> {
             durable = numbers.durable;
         }
 
-        // The last record states which batches were on disk. The records after them may never have been synced.
+        // `durable` is that of the last record. The records with later batches may never have been synced. If that is
+        // all of them, `unsynced_from` stays at `START`.
         if let Some(last_synced) = record_ends.iter().rfind(|end| end.last_batch <= durable) {
             content.unsynced_from = last_synced.offset;
         }

@@ -6,8 +6,16 @@
 //! therefore reports in its sync status ([`PartitionSyncStatus`]) whether it still has such an engine to read. Until it
 //! has read that engine, no other node's refill counts it as having sent all that it has.
 //!
-//! `Lifecycle` gives access to the data directory, which lists the quarantined engines that are still unread. To
-//! *forget* one is to record that it has been read, or is no longer needed.
+//! The store's background thread calls `QuarantineReader::step` again and again. One pass over an engine goes like
+//! this:
+//!
+//! 1. Merge the objects, one page per step, and then the hints. The writes are only queued.
+//! 2. Sync the store, and check that none of those writes has failed.
+//! 3. *Forget* the engine: take it off the data directory's list of unread engines.
+//!
+//! After an error, the pass starts over. Merging a row twice does no harm.
+//!
+//! `core.lifecycle` gives access to the data directory. It is `None` for a store without one, as in tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -78,10 +86,12 @@ enum PassProgress {
 impl Recovery<'_> {
     /// The sync status of a partition on this node.
     pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
+        // The store has not begun to serve yet.
         let Some(serving) = self.core.serving.get() else { return PartitionSyncStatus::Recovering };
 
         let (first_token, _) = serving.trees.partitions().tokens(partition);
-        // The partition is trusted: no loss is known in it, or it has been refilled since.
+        // A partition is *trusted* if no loss is known in it, or it has been refilled since. Its first token on the
+        // ring stands for the whole partition.
         if self.core.recovery.eligibility.trusts_token(first_token) {
             return PartitionSyncStatus::Complete;
         }
@@ -96,8 +106,11 @@ impl Recovery<'_> {
 }
 
 impl QuarantineReader {
-    /// Merges the next page of a quarantined engine. Returns [`Rebuild::Finished`] if there is none, or during the
-    /// pause after a failure.
+    /// Merges the next page of a quarantined engine. The result tells the caller when to call again:
+    ///
+    /// - `Advanced`: at once. A step that has failed returns this too.
+    /// - `Waiting`: a little later, because queued writes have to finish first.
+    /// - `Finished`: from time to time. No engine is unread, or the pause after a failure is not over.
     pub(in crate::store) fn step(&mut self, store: &Store) -> Rebuild {
         let Some(lifecycle) = &store.core.lifecycle else { return Rebuild::Finished };
         let now = store.core.clock.seconds();
@@ -115,8 +128,8 @@ impl QuarantineReader {
                 tracing::warn!(aside = %path.display(), %error, "an engine that was moved aside cannot be read completely");
                 self.backoff = self.backoff.longer(now);
 
-                // If all partitions are trusted again, the other replicas had all writes, and the engine is not needed.
-                // If it cannot be forgotten now, that is tried again after the next pause.
+                // If every partition has been refilled, the other replicas had all writes, and the engine is not
+                // needed. If it cannot be forgotten now, that is tried again after the next pause.
                 if store.core.recovery.eligibility.trusts_all() {
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }
@@ -134,6 +147,7 @@ impl QuarantineReader {
         };
 
         let result = match pass.advance(store, lifecycle)? {
+            // The pass is dropped. The result is not `Finished`, because another engine may be unread.
             PassProgress::Complete => return Ok(Rebuild::Advanced),
             PassProgress::Advanced => Rebuild::Advanced,
             PassProgress::Waiting => Rebuild::Waiting,
@@ -156,6 +170,8 @@ impl QuarantinePass {
         })
     }
 
+    /// Merges the next page. Once all rows are queued, it checks the final sync instead, and forgets the engine if all
+    /// writes have succeeded.
     fn advance(&mut self, store: &Store, lifecycle: &Lifecycle) -> Result<PassProgress, StoreError> {
         let Some(final_sync) = &self.final_sync else { return self.merge_page(store) };
 
@@ -208,7 +224,9 @@ impl QuarantinePass {
         Ok(())
     }
 
-    /// Merges one row. A damaged row is skipped.
+    /// Queues the write that merges one row into the store. A damaged row is skipped.
+    ///
+    /// The store calls the closure just before it writes, to get the callback for the write's result.
     fn merge_row(&self, store: &Store, row: &Bytes, value: &Bytes) -> Result<(), StoreError> {
         let merged = match self.keyspace {
             Keyspace::Hints => {
@@ -218,13 +236,16 @@ impl QuarantinePass {
             _ => {
                 let Ok(key) = Key::from_row(row.clone()) else { return Ok(()) };
                 let done = |_| Some(self.count_failure());
+                // With `Epoch::ANY`, the store accepts the write whatever the present topology is.
                 store.merge(&key, value, Durability::Interval, Epoch::ANY, IoMode::Blocking, done).map(drop)
             }
         };
 
         match merged {
-            // The envelope is damaged, or the object is so old that every replica has seen it (`Late`). It has then
-            // either been replaced, or another replica still has it and sends it.
+            // Two errors only skip the row:
+            // - `Envelope`: the row is damaged.
+            // - `Late`: every replica has already seen the object's writes, and this node cannot tell whether they were
+            //   replaced since. If they were not, another replica still has them, and sends them.
             Err(StoreError::Envelope(_) | StoreError::Late) => Ok(()),
             other => other,
         }
@@ -238,8 +259,8 @@ impl QuarantinePass {
         })
     }
 
-    /// Reads the next page. The damaged ranges that the engine has found so far are given up, which lets the engine
-    /// drop what it cannot read, so that the scan skips them.
+    /// Reads the next page. It first allows the old engine to drop the unreadable rows that it has found so far
+    /// (`give_up`), so that the scan skips them instead of failing.
     fn read_page(&self) -> Result<Rows, EngineError> {
         for damage in &self.engine.damage() {
             self.engine.give_up(damage);

@@ -4,7 +4,20 @@
 //! The text is first rewritten as *canonical* JSON, which has no white space, sorted members and the fewest escapes. It
 //! is then flattened. An array stays one value. Numbers stay text, so that no digit changes.
 //!
+//! For example, `{"b": [1, 2], "a": {"x": null}}` becomes `{"a":{"x":null},"b":[1,2]}`, and then:
+//!
+//! | path | kind | data |
+//! |---|---|---|
+//! | (empty) | `Object` | |
+//! | `/a` | `Object` | |
+//! | `/a/x` | `Value` in a document, `Removal` in a merge patch | `null` |
+//! | `/b` | `Value` | `[1,2]` |
+//!
 //! Both steps enforce the limits of a document, and the number of passes over the text does not depend on its depth.
+//!
+//! Both read the text with a `Cursor`. Its `peek` returns the first byte of the next value, and `value` consumes that
+//! value and returns its text. `each_part` calls a closure before each member of an object, with its name, or before
+//! each item of an array, with `None`.
 
 mod cursor;
 mod select;
@@ -84,6 +97,7 @@ impl Flattener {
     /// Adds the next value, with its members. The JSON is [canonical], so the members are sorted and the depth is
     /// within the limit.
     fn add(&mut self, json: &mut Cursor<'_>) -> Result<()> {
+        // The first entry is the whole document, which does not count towards the limit.
         if self.entries.len() > FIELDS_MAX {
             return Err(DocumentError::TooManyFields);
         }
@@ -91,6 +105,7 @@ impl Flattener {
         if json.peek() != b'{' {
             // The entry gets the placeholder dot `UNWRITTEN`, because no write has stored it yet.
             let data = json.value();
+            // Only a member can be removed. A text that is just `null` is a value, even in a patch.
             let is_null_member = !self.path.is_empty() && data == b"null";
             let kind = if is_null_member { self.null_kind } else { Kind::Value };
             self.entries.push(Entry { path: &self.path, kind, dot: UNWRITTEN, data });
@@ -155,7 +170,7 @@ fn put_array(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<(
 }
 
 /// Writes an object's members as they come, and then sorts them by name. Of members with the same name, the last one
-/// counts.
+/// counts: a repeated name makes `is_sorted` false, and replaces the earlier range in `members`.
 fn put_object(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
     out.push(b'{');
     let start = out.len();

@@ -64,8 +64,8 @@ struct Progress {
 struct BulkDelete {
     state: Arc<HttpState>,
     listing: ListingRequest,
-    /// The options of each delete. They are a copy, because the listing adjusts its own R and quorum to what its first
-    /// page has reached.
+    /// The quorums and the timeout of each delete, as the client has requested them. `listing.options` cannot serve,
+    /// because the listing adjusts its own R and quorum to what its first page has reached.
     options: RequestOptions,
     /// Sends the body of the response, a piece at a time.
     pieces: BodySender,
@@ -95,8 +95,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     // This writes who deleted which keys to the audit log and the event history.
     let record = DeleteRecord::new(&parts.extensions, id, &bucket, &query);
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
-    // List from a majority, so that no acknowledged key is missed. `loads_values` makes the listing allow for the
-    // memory that the deletes need.
+    // List from a majority, so that no acknowledged key is missed. With `loads_values`, each page also reserves the
+    // memory to delete its largest value.
     let mut listing = listing.with_a_majority(state);
     listing.loads_values = true;
     let options = listing.options;
@@ -105,7 +105,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let first = first.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
 
     let (pieces, mut response) = stream::lines();
-    // Adds the headers that describe the listing's quorum. Only the listing of a group has `votes`.
+    // `votes` says how many replicas have answered, and whether a fallback was among them. It is `None` unless the keys
+    // are one group of a grouped bucket.
     add_votes(response.headers_mut(), first.votes);
     if let Some(warning) = warning {
         warning.add_to(response.headers_mut());
@@ -199,7 +200,8 @@ impl BulkDelete {
         let mut running = JoinSet::new();
 
         loop {
-            // Start as many deletes as the limit and the memory budget allow.
+            // Start as many deletes as the limit and the memory budget allow. If none is running, `reserve_value`
+            // always succeeds, because the page has reserved memory for one value.
             while running.len() < CONCURRENT_MAX
                 && let Some(item) = items.peek()
                 && let Some(memory) = self.listing.reserve_value(&self.state, value_memory(item) as u64, running.len())
@@ -213,6 +215,7 @@ impl BulkDelete {
 
             // Wait until one of them ends, or a progress line is due.
             match timeout_at(self.next_line_at, running.join_next()).await {
+                // No delete is running, so no key was left to start.
                 Ok(None) => return Ok(()),
                 Ok(Some(joined)) => {
                     // `contained` has turned a panic of the delete into an `Err`.
@@ -253,7 +256,7 @@ impl BulkDelete {
     }
 }
 
-/// Deletes everything that was acknowledged for the key, and returns whether the quorum was sloppy. A failed delete is
+/// Deletes the key like a DELETE without a context, and returns whether the quorum was sloppy. A failed delete is
 /// retried, because a second one has the same effect.
 async fn delete(
     state: Arc<HttpState>,
@@ -268,6 +271,7 @@ async fn delete(
         let request = ObjectRequest::for_bulk_request(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
 
+        // `None`: the delete has no condition.
         let removal = Write::new(&state, &request, Operation::Delete, None)?;
         let mut timing = RequestTiming::of(trace.clone());
         let written = write::carry_out(&state, removal, &mut timing).await?;

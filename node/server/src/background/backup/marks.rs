@@ -7,9 +7,15 @@
 //! - Its *mark* is a number that changes whenever the member stores an intent.
 //! - It is *quiet* if it has no intent now.
 //!
-//! The program that writes a backup compares the marks from before and after its copy. A mark that has changed shows
-//! that a transaction has run in between. The same request can renew or end a *hold*, which makes new transactions wait
-//! (`hold.rs`).
+//! The program that writes a backup requests the marks before and after its copy. If every member was quiet and no mark
+//! has changed, no transaction has run in between.
+//!
+//! Not all members have to respond. An intent needs a majority of its key's replicas. So with the replicas A, B and C,
+//! the marks of A and B suffice: any intent changes one of them. The mark of A alone does not, because B and C can
+//! store an intent without A. `meet_majorities` checks this for all keys.
+//!
+//! The same request can renew or end a *hold*, which makes new transactions wait. Only the backups of release 0.4.0
+//! request holds. Later ones send `Hold::Unchanged`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,6 +48,7 @@ impl Backups {
     /// Returns the marks of all members that respond, after each has renewed or ended the request's hold, if any.
     /// `None` if the cluster version has no transactions.
     pub async fn marks(self: &Arc<Self>, request: MarksRequest) -> Result<Option<Marks>, BackupError> {
+        // The work runs on the control thread, which has the connections to the other members.
         let marks = self.control.spawn(rondo_host::task(self.clone().collect_marks(request)));
         // Without a result, this node is stopping.
         marks.await.map_err(|_| BackupError::NotServing)?
@@ -58,6 +65,7 @@ impl Backups {
         for node in others(&view) {
             let backups = self.clone();
             requests.spawn(rondo_host::task(async move {
+                // A member is left out if it does not respond (the first `?`), or cannot read its store (the second).
                 let mark = backups.ask::<Option<OwnMark>>(node, &BackupRequest::Mark(hold), RESPONSE_LIMIT).await??;
                 Some((node, mark))
             }));
@@ -69,7 +77,8 @@ impl Backups {
             marks.insert(view.this(), own);
         }
 
-        // A member counts if it has responded. If the request lists members (`among`), it must also be one of them.
+        // A member counts if it has responded. A backup's second request lists in `among` the members that responded to
+        // its first. Only those count then, because only their marks can be compared.
         let is_listed = |node: NodeId| among.as_ref().is_none_or(|listed| listed.contains(&node.0));
         let counts = |node: NodeId| marks.contains_key(&node) && is_listed(node);
 
@@ -85,7 +94,8 @@ impl Backups {
     /// Whether every majority of every register's replicas includes a member that `counts`. No register can then be
     /// written without one of those members.
     pub(super) fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
-        // Buckets with the same N and quorums are checked together. A read set is the replicas that a read asks.
+        // `by_quorums` groups the buckets by their N and quorums, so each group is checked once. `read_set` has the
+        // replicas that serve a partition.
         let mut registers = self.parts.buckets.by_quorums(view).into_keys().filter(|quorums| quorums.is_linearizable);
         registers.all(|quorums| {
             let is_met = |partition| meets_every_majority(quorums.placement(view, partition).read_set(), &counts);
@@ -102,8 +112,9 @@ impl Backups {
         let buckets = self.parts.buckets.clone();
 
         let reading = spawn_blocking(move || {
-            // Read the mark first. In the other order, an intent stored between the two reads would go unnoticed: the
-            // search would miss it, and the mark would not change again.
+            // Read the mark first. In the other order, an intent stored between the two reads would go unnoticed:
+            // `is_quiet` would miss it, and the mark would already include it, and so be the same after the backup's
+            // copy.
             let mark = store.registers().mark().ok()?;
             if runs_transaction {
                 return Some(OwnMark { mark, is_quiet: false });

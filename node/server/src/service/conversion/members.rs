@@ -5,14 +5,19 @@
 //! it out. It may copy the bucket only when nothing can change it any more. So every member must confirm each of the
 //! first two steps:
 //!
-//! - *Draining*: it admits no new write, its earlier writes are done, and it has no intents of transactions.
-//! - *Copying*: it has fenced the bucket, its earlier writes are done, and it has delivered its hints.
+//! - *Draining*: the member admits no new write of a client, its earlier writes are done, and it has no intents of
+//!   transactions.
+//! - *Copying*: its store refuses writes from other nodes too, its earlier writes are done, and it has delivered its
+//!   hints.
+//!
+//! A member learns of a step from the catalogue. The runner's message only asks whether it has got that far.
 //!
 //! After that, a read of all replicas sees every acknowledged write. The same message also fetches a member's deleted
 //! keys, and asks whether its disk is full.
 //!
-//! A member that confirms a step also reports the highest round that it has promised to a leader of registers. The
-//! converted registers must begin above all these rounds, or their ETags could go back.
+//! A member that confirms a step also reports the highest round (leader's term) that it has promised. A register's ETag
+//! includes the round of its leader, and each N counts its own rounds. So if the old registers have reached round 7,
+//! the converted ones must begin at 8, or their ETags could go back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,9 +114,11 @@ pub(crate) async fn answer(driver: &Driver, request: ConversionRequest) -> Conve
 
 /// Confirms a step on this node, or says what is still missing.
 async fn readiness(driver: &Driver, request: StepRequest) -> ConversionResponse {
+    // The step is in force if this node's copy of the catalogue has it.
     let conversion = driver.buckets.get(&request.bucket).state.conversion;
     let is_in_force = conversion.is_some_and(|known| known.id == request.id && known.step == request.step);
 
+    // A node that does not serve requests has no view of the cluster.
     let Some(view) = (driver.newest_view)() else { return ConversionResponse::Behind };
     if !is_in_force {
         return ConversionResponse::Behind;
@@ -203,6 +210,7 @@ async fn wait_for_earlier_writes(store: &Store) -> bool {
     false
 }
 
+/// Whether this store may have hints for the bucket.
 fn has_hints(store: &Store, bucket: &str) -> bool {
     let may_have_hints = store.hints().may_have_some_of(bucket);
     if mutant("converts without the hints") {
@@ -213,8 +221,8 @@ fn has_hints(store: &Store, bucket: &str) -> bool {
 
 /// Whether this store has an intent that depends on the bucket. True if the intents cannot be read.
 ///
-/// An intent in another bucket counts too, if its transaction's primary is in this bucket. Its key would stay locked
-/// for as long as the primary cannot be read.
+/// An intent in another bucket counts too, if its transaction's primary is in this bucket. The primary records the
+/// transaction's decision, so the other key would stay locked for as long as the primary cannot be read.
 fn has_intents(store: &Store, bucket: &str) -> bool {
     let mut after = None;
     loop {

@@ -4,8 +4,19 @@
 //! state of all registers at a moment when no transaction was half done. Each member holds its own *part* of it: its
 //! store at that moment.
 //!
-//! One part alone can lack a write that a majority already had. But the replica that sends the page has since fetched
-//! the writes of the other replicas, so there are two cases for each register:
+//! One part alone can lack a write that a majority already had. But after the snapshot, the replica that sends the page
+//! has fetched every write that a majority has acknowledged. So it compares each register's current row with its own
+//! part. Say replica A sends the page, and B is another replica:
+//!
+//! | current row on A | A's part | B's part | the page gets |
+//! |---|---|---|---|
+//! | v1 | v1 | not asked | v1 |
+//! | v3 | v1 | v2 | v2 |
+//! | v1 | no row | no row | no row |
+//!
+//! - In the first case, the row stays. If a majority had had a v2 in the snapshot, A would have fetched it since.
+//! - In the other two, the row has changed. A cannot tell whether its part was behind, so it asks the other replicas
+//!   for the row in their parts, and merges the versions.
 //!
 //! - Its current row equals the row in the replica's own part. Then no majority had a later version, and the row stays.
 //! - The row has changed. The own part may have lagged behind, so the replica asks the other replicas for the row in
@@ -59,17 +70,18 @@ struct ChangedRegisters {
 }
 
 impl Backups {
-    /// This member's part of a snapshot, if it can send the pages of a partition from it.
+    /// This member's part of the snapshot `id`, if it can send the pages of a partition from it.
     pub(in crate::background::backup) fn part_for(&self, id: u64, partition: PartitionId) -> Option<Arc<SnapshotPart>> {
         let part = self.snapshots.lock().part(id)?;
-        // A conversion, which changes the mode of a bucket that has data, replaces all registers of its bucket. A part
-        // from before it is useless.
+        // Rare: a bucket was converted to another mode after the snapshot. That has replaced all its registers, so the
+        // part is useless. (`self.parts` has the node's components, and has nothing to do with snapshots.)
         if part.converted_us != self.parts.buckets.last_conversion_us() {
             return None;
         }
 
-        // A member that became a replica after the snapshot may have copied the partition from a member that had
-        // already reaped some of its keys.
+        // This member must have been a replica in `part.view`, the cluster as it was at the snapshot. A later replica
+        // may have copied the partition after some of the snapshot's keys were deleted and reaped, and would not know
+        // of those keys.
         let was_replica = |replicas: NodeList| replicas.contains(&part.view.this());
         let can_send = self.replicas_of_registers(&part.view, partition).into_iter().any(was_replica);
         can_send.then_some(part)
@@ -109,7 +121,8 @@ impl Backups {
         let responses = self.ask_replicas(&view, partition, &replicas, BackupRequest::SnapshotRows(id, wanted)).await?;
 
         for differing in responses {
-            // A response ends early if its rows are large. The page must then end there too.
+            // A response ends early if its rows are large. The page must then end before the first register that the
+            // response lacks.
             if let Some(first_left_out) = rows.get(differing.len()) {
                 scanned.end_before(first_left_out.index);
                 rows.truncate(differing.len());
@@ -126,6 +139,8 @@ impl Backups {
 
     /// Asks the other replicas, and collects responses until every majority includes this node or a replica that has
     /// responded. Each version that a majority had is then in one of their parts.
+    ///
+    /// With N = 3, one response is enough. If no register has changed, `replicas` is empty, and no request is sent.
     async fn ask_replicas(
         self: &Arc<Self>,
         view: &View,
@@ -272,7 +287,8 @@ fn replace_registers(scanned: &mut ScannedPage, changed: Vec<ChangedRegister>) {
         };
         reached("rows from a snapshot");
 
-        // A version of an earlier generation belongs to a bucket that was dropped.
+        // The key stays in the page only if the snapshot has it in the current generation. A version of an earlier
+        // generation belongs to a bucket that has been dropped since.
         if let Some(old) = register.in_snapshot
             && Generation::of(&old) >= Generation::of(&current)
         {
