@@ -4,7 +4,10 @@
 //! the receipts of recent requests on the key. They come back with the client's next write, so that replicas which
 //! missed those requests still recognise their retries (docs/internals/retries.md).
 //!
-//! A *vote* is a reply that counts towards R. The client's *token* is its `Rondo-Context`, not an access token.
+//! A *vote* is a reply that counts towards R. The client's *token* is its `Rondo-Context`, not an access token. A
+//! *receipt* is a key's record that it has applied a request. For example, Bob reads Ann's write from the only replica
+//! that has it, and overwrites it. His token cites her receipt, so her retry at another replica cannot bring her value
+//! back (V14).
 
 use std::time::Duration;
 
@@ -34,7 +37,8 @@ pub struct WriteAnswer {
     pub n: u8,
     /// Durable hints for replicas that missed the write, here or on other nodes.
     pub hinted: u8,
-    /// True if one of the acknowledgements came from a fallback, or if a sloppy write may have missed what the replicas hold.
+    /// True if one of the acknowledgements came from a fallback. Also true if a write with a sloppy quorum may have
+    /// left concurrent versions as siblings, which it would have replaced if it had reached enough replicas.
     pub sloppy: bool,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,
@@ -42,9 +46,9 @@ pub struct WriteAnswer {
     pub citations: Citations,
     /// The total after an increment.
     pub sum: Option<i64>,
-    /// True if an earlier request with the same `Idempotency-Key` was carried out, and this is its answer. It is false
-    /// if the earlier attempt may come from a node that has forwarded the current request twice. From cluster version
-    /// 10 on.
+    /// True if this request is the client's retry of one with the same `Idempotency-Key`, and gets the result of that
+    /// one. False if the earlier attempt may have been a node's own, after a forward without a reply. Always false
+    /// before cluster version 10.
     pub is_replayed: bool,
 }
 
@@ -75,7 +79,10 @@ impl ReadAnswer {
         !self.sloppy && self.acks > self.n / 2
     }
 
-    /// The [citations](Object::citations) for the client's token. Fewer are needed if a majority has the receipts.
+    /// The [citations](Object::citations) for the client's token.
+    ///
+    /// If a majority has these versions, any retry finds their receipts there, so only requests that have already been
+    /// retried are cited. Otherwise `weak_citations` adds the latest requests of the last minute.
     pub fn citations(&self, now_us: u64) -> Citations {
         if self.is_unanimous && self.has_majority() {
             self.object.citations()
@@ -84,7 +91,7 @@ impl ReadAnswer {
         }
     }
 
-    /// Removes expired versions from the context, unless a majority of the replicas has voted. Otherwise:
+    /// Removes expired versions from the context, unless a majority of the replicas has voted. That prevents this:
     ///
     /// 1. Ann renews a value's TTL. Replica n1 misses the renewal.
     /// 2. Bob reads only n1, where the value has expired. He sees no value, but his context covers it.
@@ -101,7 +108,8 @@ impl ReadAnswer {
         let mut context = std::mem::take(&mut self.object.context);
         let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
         for version in expired {
-            // Take the version and its duplicates out of the context, then restore what the client had seen before.
+            // Take the version out of the context, with its *duplicates*: the versions that retries of the same request
+            // have stored. Then restore what the client had seen before.
             self.object.withhold(version.dot, &mut context);
             if let Some(seen) = seen {
                 context.join(seen);
@@ -110,9 +118,11 @@ impl ReadAnswer {
         self.object.context = context;
     }
 
-    /// Checks the object against the generation that its bucket had when the read began.
+    /// Handles the rare read that overlaps a change of its bucket's mode, such as from eventual to linearizable.
+    ///
+    /// Each such change raises the bucket's *generation*, and `generation` is the one with which the read began.
     pub fn in_generation(mut self, generation: Generation) -> Result<Self, Failure> {
-        // The bucket's mode has changed, so the read has followed the rules of the wrong mode.
+        // The object was written in a later mode, so the read has followed the rules of the wrong one.
         if self.object.generation > generation {
             return Err(Failure::Unavailable {
                 required: self.acks,
@@ -189,7 +199,8 @@ pub enum Failure {
     },
     /// The client used the same `Idempotency-Key` for an earlier write with another value (422). Nothing was written.
     IdempotencyKeyReused,
-    /// The key may have forgotten an earlier attempt of the request, so this one was not carried out (503).
+    /// The key may have dropped the receipt of an earlier attempt of this request. The request might take effect twice,
+    /// so this attempt was not carried out (503).
     OutcomeForgotten,
     /// A later line of the same batch has taken effect on the key (409). Nothing was written.
     Overtaken,

@@ -132,6 +132,13 @@ impl NewRegion<'_> {
 impl ReplicaSlots {
     /// The replica slots of a cluster that is bootstrapped with these members. The largest region comes first, and
     /// regions of equal size are in the order of their names.
+    ///
+    /// | members | N | slots |
+    /// |---|---|---|
+    /// | 5 in `eu`, 4 in `us` | 3 | `eu=3 us=3` |
+    /// | 5 in `eu`, 2 in `us` | 3 | `eu=3 us=2` |
+    /// | 2 each in `ap`, `eu` and `us` | 3 | `ap=1 eu=1 us=1` |
+    /// | 2 each in `ap`, `eu` and `us` | 5 | `ap=2 eu=2 us=1` |
     pub(crate) fn initial(members: &[Member], n: ReplicationFactor) -> Self {
         let mut sizes = BTreeMap::<&str, usize>::new();
         for region in members.iter().filter_map(|member| region_of(&member.zone)) {
@@ -152,7 +159,8 @@ impl ReplicaSlots {
             Vec::from_iter(sizes.into_iter().map(|(name, members)| NewRegion { name, members, slots: 0 }));
         regions.sort_by_key(|region| Reverse(region.members));
 
-        // The regions get their slots in turn. A full region is passed over unless all are full.
+        // Each slot goes to the region with the fewest so far, and in a tie to the first. A full region is passed over
+        // unless all are full.
         for _ in 0..total {
             if let Some(next) = regions.iter_mut().min_by_key(|region| (region.is_full(), region.slots)) {
                 next.slots += 1;

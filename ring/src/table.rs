@@ -1,16 +1,24 @@
 //! The working copy of a layout's table, which `assign.rs` fills and `balance.rs` evens out.
 //!
 //! The table has one *row* of replicas for each partition. A *slot* is a position in a row, and nodes are indexes into
-//! the members. An *exchange* gives one node's slot to another node. Where there is a choice, the table keeps two costs
-//! low:
+//! the members. When the members change, the caller takes these steps. Here node B has left:
+//!
+//! ```text
+//!                     one row
+//! before              A B C
+//! new                 A C      only the replicas that are still members
+//! drop_disallowed     A C      removes replicas that break the zone rules; usually none
+//! fill_free_slots     A D C    D takes B's slot
+//! balance             A E C    an exchange: D has too many partitions, and hands this one over to E
+//! ```
+//!
+//! Where there is a choice, the table keeps two costs low:
 //!
 //! - *Copies*: a node that was not a replica of the partition at the beginning has to copy its data.
 //! - *Neighbours*: two nodes are neighbours if they share a partition. If both fail, some keys lose their quorum.
 //!
-//! A node's *load* is the number of partitions of which it is a replica, and its *share* is the number that it should
-//! have: a fraction (`exact`), which may be rounded to `floor` or `ceil`. `ZoneRules` says how many replicas a row has
-//! (its *width*), and how many of them each zone may have. Balancing makes exchanges through the trait `UnitExchange`,
-//! which calls them *handing over*, until each load matches its share.
+//! A node's *load* is the number of partitions of which it is a replica. Balancing makes exchanges until each load
+//! matches the node's *share*, the number that it should have.
 
 use smallvec::SmallVec;
 
@@ -22,7 +30,9 @@ pub(crate) type Replicas = SmallVec<u16, 7>;
 
 /// The rows of the table, with the counts that balancing needs.
 pub(crate) struct Table<'a> {
+    /// How many replicas a row has (its `width`), and how many of them each zone may have.
     rules: &'a ZoneRules,
+    /// Each node's share: a fraction such as 42.7 (`exact`), which may be rounded to `floor` or `ceil`.
     shares: Vec<Share>,
     rows: Vec<Replicas>,
     /// The rows at the beginning. Their replicas already hold the data and need no copy.
@@ -57,7 +67,8 @@ impl<'a> Table<'a> {
         table
     }
 
-    /// Keeps [`balance`](crate::balance::balance) from using exchanges that increase the number of copies.
+    /// Keeps [`balance`](crate::balance::balance) from using exchanges that increase the number of copies. The first
+    /// pass of balancing uses this, to get as far as it can by reassigning slots whose data has to be copied anyway.
     pub(crate) fn forbid_extra_copies(&mut self) {
         self.permits_extra_copies = false;
     }
@@ -77,6 +88,7 @@ impl<'a> Table<'a> {
     pub(crate) fn drop_disallowed(&mut self) {
         for partition in 0..self.rows.len() {
             let mut candidates = self.rows[partition].clone();
+            // Lowest surplus first, because the earlier candidates are the ones that are kept.
             candidates.sort_by(|&a, &b| self.surplus(a).total_cmp(&self.surplus(b)));
 
             let mut kept = Replicas::new();
@@ -90,7 +102,10 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Fills the free slots of all rows. `previous` has the rows before the change, with `None` for a node that left.
+    /// Fills the free slots of all rows, and puts the replicas that stayed back into their old slots.
+    ///
+    /// `previous` has the rows before the change. Unlike `original_rows`, it keeps the slot of a node that left, as
+    /// `None`.
     pub(crate) fn fill_free_slots(&mut self, previous: &[Vec<Option<u16>>]) {
         // Consecutive partitions tend to have the same replicas, and so the same candidates for a free slot. They are
         // visited in a scattered order, so that one run of them does not use up the nodes that another run needs. The
@@ -169,7 +184,8 @@ impl<'a> Table<'a> {
         self.rules.allow_exchange(&self.rows[usize::from(partition)], from, to)
     }
 
-    /// The number of copies that this exchange adds: −1, 0 or 1.
+    /// The number of copies that this exchange adds: 1 if a node with the data is replaced by one without, −1 in the
+    /// opposite case, and otherwise 0.
     fn added_copies(&self, partition: u16, from: u16, to: u16) -> i8 {
         let needs_copy = |node: u16| !self.original_rows[usize::from(partition)].contains(&node);
         i8::from(needs_copy(to)) - i8::from(needs_copy(from))
@@ -204,6 +220,7 @@ fn restore_slots(row: &mut Replicas, previous: &[Option<u16>]) {
     }
 }
 
+/// The interface through which balancing makes exchanges. To *hand over* is to give `from`'s slot in one row to `to`.
 impl UnitExchange for Table<'_> {
     fn shares(&self) -> &[Share] {
         &self.shares

@@ -4,11 +4,26 @@
 //! address and other details), or the accusations of nodes that could not reach the member. Each record has a version,
 //! called its *stamp*, which only the member itself raises.
 //!
-//! An accusation usually travels without the record, and only names its stamp. A node that lacks a record lists the
-//! member in the `wants` of its next exchange, and the other side then sends the record.
+//! An accusation usually travels without the record, and only names its stamp. A node that lacks that record asks for
+//! it in the `wants` of its next exchange:
 //!
-//! An exchange also carries changed entries of the registry, and a hash of both the member table and the registry. If a
-//! hash differs from the receiver's, the receiver starts a comparison that finds the updates that either has missed.
+//! ```text
+//! A -> B   request   C is accused, at stamp 7    B has only C's record with stamp 6
+//! B -> A   reply     wants: C
+//! A -> B   request   C's record, at stamp 7      sent at once, by on_exchange_reply
+//! ```
+//!
+//! An exchange also carries a hash of the member table. If it differs from the receiver's, the receiver starts a
+//! comparison that finds the updates that either has missed. The *registry* of bucket properties and access tokens is
+//! spread in the same way, but only in a cluster in which the catalogue has not yet replaced it.
+//!
+//! The fields of `Gossip` that this file uses most:
+//!
+//! - `members`: the member table, with each member's record and accusers. `this()` is this node's own record.
+//! - `updates`: a queue of the members whose news is to be passed on. It holds only ids, and the update is built from
+//!   `members` each time that it is sent. `entry_updates` is the same for the registry.
+//! - `probes`: the members whose reply this node is waiting for.
+//! - `local_health`: penalty points for signs that this node is slow itself. Each point lengthens its timeouts.
 
 use rondo_ring::NodeId;
 
@@ -39,8 +54,8 @@ impl Gossip {
     pub(super) fn on_exchange_request(&mut self, from: NodeId, exchange: Exchange) -> Message {
         let mut records_to_send = exchange.wants.clone();
 
-        // If this node holds a later record of the sender than the sender itself, the record may belong to another
-        // process with the same id. The sender has to see it, because one of the two processes must then exit (G11).
+        // Rare: this node holds a later record of the sender than the sender itself. That record may belong to another
+        // process with the same id. The sender has to see it, because the process that started earlier must exit (G11).
         if let Some(held) = self.members.info(from)
             && held.stamp() > exchange.stamp
         {
@@ -48,6 +63,8 @@ impl Gossip {
         }
 
         let missing_records = self.apply_exchange(from, exchange);
+        // `serves` is false until this node has finished starting. Until then it learns from exchanges, but sends none
+        // back.
         if !self.members.this().serves() {
             return Message::Declined("still starting".into());
         }
@@ -59,8 +76,7 @@ impl Gossip {
     pub(super) fn on_exchange_reply(&mut self, from: NodeId, request: &Request, sent: &Exchange, reply: Exchange) {
         let records_to_send = reply.wants.clone();
 
-        // The member has answered while this node was still waiting for it, which suggests that this node is not slow.
-        // `local_health` counts the signs of slowness as penalty points, which lengthen this node's timeouts.
+        // The reply has come in time, which suggests that this node is not slow.
         if self.probes.contains_key(&from) {
             self.local_health.remove_point();
         }
@@ -84,6 +100,8 @@ impl Gossip {
         let mut missing_records = self.apply_updates(exchange.updates);
         self.receive_entries(exchange.entries);
 
+        // Also ask for the sender's own record if it is missing or outdated, unless the table would refuse it. `allows`
+        // is false for a node that is not in the topology.
         let has_senders_record = self.members.info(from).is_some_and(|held| held.stamp() >= exchange.stamp);
         if !has_senders_record && !missing_records.contains(&from) && self.members.allows(from) {
             missing_records.push(from);
@@ -113,8 +131,9 @@ impl Gossip {
                 continue;
             }
 
-            // This node does not believe that a member is down if it has just heard from it, or if all accusers are in
-            // one other zone. The claim then still counts as an accusation.
+            // `down` claims that enough nodes have accused the member for long enough. This node rejects the claim if
+            // it has just heard from the member, or if all accusers are in one other zone, which may itself have been
+            // cut off. The accusers are still recorded.
             if update.down && !self.believes_down(node, &update.accusers) {
                 update.down = false;
             }
@@ -144,9 +163,16 @@ impl Gossip {
 
     /// Handles an update about this node itself.
     ///
-    /// A node's own record overrides what others report (G7). So this node refutes an accusation, or a record with a
-    /// higher stamp, by raising its own stamp further. The exception is the record of another process that has this
-    /// node's id and started later: that process is now the member (G11).
+    /// A node's own record overrides what others report (G7). The first row that applies decides:
+    ///
+    /// | the update | reaction |
+    /// |---|---|
+    /// | arrives while this node is starting | none |
+    /// | has the record of a later process with this id (rare) | that process is the member (G11) |
+    /// | has a stamp from a later start, but no record (rare) | ask for the record |
+    /// | has a lower stamp | none |
+    /// | has the same stamp, and no accusation | none |
+    /// | is an accusation, or has a higher stamp | refute it by raising the own stamp above it |
     pub(super) fn on_own_update(&mut self, update: &Update) -> OwnUpdateOutcome {
         let this = self.members.this();
         let own_stamp = this.stamp();
@@ -160,6 +186,7 @@ impl Gossip {
         if let Some(record) = record
             && record.is_newer_start(this)
         {
+            // The driver sees the successor, and ends this process.
             self.successor = Some(record.clone());
             return OwnUpdateOutcome::Handled;
         }
@@ -221,7 +248,8 @@ impl Gossip {
         updates.extend(self.take_queued_updates(to));
         let entries = self.take_queued_entries();
 
-        // One field of the message serves both the catalogue and its predecessor, the registry.
+        // The field `registry` carries the catalogue's epoch if there is a catalogue, and otherwise the registry's
+        // hash.
         let registry = match self.catalogue {
             Some(epoch) => epoch.0,
             None => self.registry.digest(),
@@ -242,7 +270,8 @@ impl Gossip {
         }))
     }
 
-    /// Takes as many queued updates as fit into an exchange. An update about the receiver itself is left out.
+    /// Takes as many queued updates as fit into an exchange. Each stays queued until it has been sent `sends_max`
+    /// times. An update about the receiver itself is left out.
     fn take_queued_updates(&mut self, to: Option<NodeId>) -> Vec<Update> {
         if self.updates.is_empty() {
             return Vec::new();

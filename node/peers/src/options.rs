@@ -3,9 +3,14 @@
 //! [`PeerOptions`] is fixed when the node's `Network` is created. It has one [`ClassOptions`] for each kind of replica
 //! operation (a traffic class), the timeouts for connecting, and the [`ServerOptions`] of the accepting side.
 //!
-//! A *worker* is one of the node's threads that serve requests. Each has its own queue for each peer and class, from
-//! which it sends operations in batches. `NotSent` is the error for an operation that the peer cannot have begun. A
-//! *control message* is any message that is not a replica operation, such as gossip.
+//! Each *worker*, a thread that serves requests, has its own queue for each peer and class, from which it sends
+//! operations in batches. For example, this is what the defaults do to a batch of reads that a peer leaves unanswered:
+//!
+//! ```text
+//! after 50 ms at the earliest   failover_delay_min   a waiting request turns to another replica
+//! after 300 ms                  suspect_after        new requests prefer other replicas
+//! after 2 s                     batch_timeout        the connection is closed
+//! ```
 
 use std::time::Duration;
 
@@ -15,14 +20,17 @@ use super::TrafficClass;
 
 /// Maximum size of one operation: an object with its key and frame.
 pub(super) const OP_BYTES_MAX: usize = OBJECT_BYTES_MAX + (256 << 10);
-/// Maximum size of one control message. The largest messages are those of anti-entropy, with 2 MiB plus one object.
+/// Maximum size of one *control message*: any message that is not a replica operation, such as gossip. The largest are
+/// those of anti-entropy, with 2 MiB plus one object.
 pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
-/// A handshake or control message that has missed its time limit keeps its connection until the peer has been silent
-/// for this long, so that retries do not add handshakes to the load of a slow peer (P9).
+/// How long a peer may stay silent before the connection of an overdue handshake or control message is closed.
+///
+/// The caller gets its timeout earlier, but the connection is kept for reuse. Otherwise each retry would cost a slow
+/// peer another handshake (P9).
 pub(super) const LATE_MAX: Duration = Duration::from_secs(10);
-/// A queue with a lowered limit still has room for this many full batches.
+/// `with_queues_of` shrinks batches so that a queue has room for this many full ones.
 const BATCHES_PER_QUEUE: usize = 16;
 
 /// Options of one traffic class, from one worker to one peer.
@@ -35,7 +43,8 @@ pub struct ClassOptions {
     pub batch_ops_max: usize,
     /// Maximum size of a batch in bytes. A larger single operation is sent alone.
     pub batch_bytes_max: usize,
-    /// Maximum number of queued operations. Further ones fail with `NotSent` at once.
+    /// Maximum number of queued operations. Further ones fail at once with `NotSent`, the error which guarantees that
+    /// the peer has not begun the operation.
     pub queue_ops_max: usize,
     /// Once the queues of all workers together hold this many bytes, further operations fail with `NotSent` at once.
     pub queue_bytes_max: usize,
@@ -65,7 +74,8 @@ pub struct PeerOptions {
     pub read: ClassOptions,
     /// Writes that the replica merges into its row, and acknowledges after a sync.
     pub write: ClassOptions,
-    /// Forwarded writes. A batch holds its connection until its slowest write ends, so several batches are in flight.
+    /// Clients' writes that are forwarded for the peer to coordinate. A batch holds its connection until its slowest
+    /// write ends, so several batches are in flight.
     pub forward: ClassOptions,
     /// Background work, such as repair.
     pub background: ClassOptions,
@@ -73,7 +83,8 @@ pub struct PeerOptions {
     pub list: ClassOptions,
     /// Delivery of hints. Batches are small, so that a busy peer's response comes soon.
     pub hint: ClassOptions,
-    /// How long a sender waits for each step of a new connection: name lookup with TCP, TLS, hello and proof.
+    /// How long a sender waits for each step of a new connection: name lookup with TCP, TLS, and the two requests of
+    /// the handshake, in which the nodes introduce themselves and prove that they know the cluster's secret.
     pub connect_timeout: Duration,
     /// The shortest time limit of a control message. A caller that names a shorter limit gets this one.
     pub control_timeout_min: Duration,
@@ -196,7 +207,7 @@ pub struct ServerOptions {
     pub connections_max: usize,
     /// Maximum number of connections whose handshake is not complete.
     pub handshakes_max: usize,
-    /// Time limit for each step of the handshake: TLS, hello and proof. Then the connection is closed.
+    /// Time limit for TLS, and for each of the handshake's two requests. If it passes, the connection is closed.
     pub handshake_timeout: Duration,
     /// A connection without a complete request for this long is closed.
     pub idle_timeout: Duration,

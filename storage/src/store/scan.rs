@@ -1,10 +1,19 @@
 //! Reads single keys for requests, and pages of rows for anti-entropy.
 //!
-//! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
-//! recent values, and then in the engine. The result is this node's *vote* in a quorum: `Found`, `Missing`, or
-//! [`StoredKey::Unknown`], which does not count. A key is unknown, and never missing, if its row is damaged or the
-//! partition may lack acknowledged writes (S3). An unknown result still carries the envelope, if there is a readable
-//! one.
+//! The result of reading a key is this node's *vote* in a quorum, a `StoredKey`:
+//!
+//! | the key's row | vote |
+//! |---|---|
+//! | is intact | `Found(envelope)` |
+//! | does not exist | `Missing` |
+//! | is damaged or unreadable | `Unknown(None)` |
+//! | is in a partition that may lack acknowledged writes | `Unknown`, with the envelope if there is one |
+//!
+//! [`StoredKey::Unknown`] does not count towards the quorum, so lost data is never taken for a missing key (S3).
+//!
+//! `read` is the main path. It looks in the cache of recent values (`read_cached`), and then fetches the row from the
+//! engine (`row`), checks it (`verified`), and makes it a vote (`as_vote`). No read sees a write that is still in the
+//! engine's queue.
 //!
 //! A *page* is the rows that one call of a scan returns. A row's key begins with the key's token, so a range of tokens
 //! is a range of rows.
@@ -64,8 +73,8 @@ impl StoreCore {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
     /// Returns `None` only if the disk has to be read and `mode` does not allow it.
     pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<StoredKey> {
-        // `read_cached` lets a look-up return either the row or a result from its summary. This one always returns the
-        // row. `Infallible` rules out the other variant, so the `let` below needs no `else`.
+        // This look-up always returns the whole row, never `HeadRead::InSummary`. `Infallible` rules out that variant,
+        // so the `let` below needs no `else`.
         let look_up = || self.row(key, mode).map(HeadRead::<Infallible, _>::Row);
         let HeadRead::Row(stored) = self.read_cached(key, look_up)?;
         Some(stored)
@@ -73,9 +82,12 @@ impl StoreCore {
 
     /// Takes a key from the cache of recent values, or else calls `look_up` and adds the row to the cache.
     ///
-    /// `look_up` returns `HeadRead::Row` with the engine's row, which is checked and turned into a vote. Or it returns
-    /// `HeadRead::InSummary` with a result that it has got from the engine's small summary of a large row. That result
-    /// is passed on, and not cached. `None` if `look_up` returns `None`.
+    /// What happens depends on the result of `look_up`:
+    ///
+    /// - `HeadRead::Row` has the engine's row. It is checked, cached, and returned as a vote.
+    /// - `HeadRead::InSummary` comes from a caller that needs no values, and has found its answer (a `T`) in the
+    ///   *summary* of a large row: the envelope without the values. It is passed on unchanged.
+    /// - `None` means that the disk would have to be read. It is passed on too.
     pub(super) fn read_cached<T>(
         &self,
         key: &Key,
@@ -88,7 +100,8 @@ impl StoreCore {
 
         // A write during the read could put a newer value into the cache, which this read must not replace. Each
         // *stripe*, the keys that share a write lock, has a version that changes with every write. So the row is cached
-        // only if the version is the same before and after. It is `None` if a write is queued already.
+        // only if the version is the same before and after. `stripe_version` is `None`, and nothing is cached, if a
+        // write in the stripe is queued already.
         let stripe_version =
             if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
 
@@ -125,13 +138,15 @@ impl StoreCore {
         self.as_vote(key, self.verified(row))
     }
 
-    /// Whether this node's reads of the key count in a quorum. False if it does not serve yet, or may lack acknowledged
-    /// writes of the key (S3).
+    /// Whether this node's reads of the key count in a quorum. False while the node is starting (`serving` is not set),
+    /// or if it may lack acknowledged writes of the key (S3).
     pub(super) fn reads_count(&self, key: &Key) -> bool {
         self.serving.get().is_some() && self.is_trusted(key.token(), key.bucket())
     }
 
-    /// Reads the published envelope of a row. The row key may come from a peer.
+    /// Reads the envelope under a raw row key, which may come from a peer. Unlike `read`, this makes no vote: it
+    /// ignores the cache and whether the partition is trusted, and reports damage as an error. *Published* means that
+    /// queued writes are not seen.
     pub(super) fn published_row(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.engine.get(Keyspace::Objects, row) {
             Ok(Some(envelope)) if Object::decode(&envelope).is_err() => {
@@ -145,7 +160,8 @@ impl StoreCore {
 
     /// Turns what is on the disk into this node's vote on the key.
     fn as_vote(&self, key: &Key, mut stored: StoredKey) -> StoredKey {
-        // A row from before the bucket changed its mode no longer exists for clients (S10).
+        // A bucket's generation rises when its mode changes. A row of an earlier generation no longer exists for
+        // clients (S10). `gate` is the store's record of the bucket.
         if let StoredKey::Found(envelope) = &stored
             && Generation::of(envelope) < self.buckets.gate(key.bucket()).generation()
         {
@@ -240,8 +256,9 @@ impl StoreCore {
 
     /// Whether this node has every write that it has acknowledged for this bucket in the partition of this token.
     pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
-        // A refill may have finished only for the buckets with up to some N, so the bucket's N matters. Before the
-        // store serves, N is unknown, and the highest is the safe guess.
+        // A partition can be trusted in part: its refill may have finished only for the buckets with up to some N. Only
+        // then is this closure called for the bucket's N. Before the store serves, N is unknown, and the highest is the
+        // safe guess.
         let replication_factor = || match self.serving.get() {
             Some(serving) => serving.stable.n_of(bucket),
             None => u8::MAX,

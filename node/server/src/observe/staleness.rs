@@ -1,9 +1,16 @@
 //! Estimates how stale reads with small quorums are, for `GET /v1/staleness`.
 //!
 //! The method is Probabilistically Bounded Staleness (Bailis et al., VLDB 2012). Each *trial* of a Monte Carlo
-//! simulation draws four delays for every replica: those of a write, its acknowledgement, a read, and its response.
-//! `rondo_coordinator::staleness` then counts the trials in which the read sees the write. This file draws the delays
-//! from the latencies that this node has measured.
+//! simulation draws four one-way delays for every replica. `rondo_coordinator::staleness` then counts the trials in
+//! which the read sees the write. This file draws the delays from the latencies that this node has measured.
+//!
+//! ```text
+//!                                                     with round trips of 2 ms (read) and 5 ms (write)
+//! write_ms    until the write can be read there       4 ms
+//! ack_ms      the acknowledgement travels back        1 ms
+//! read_ms     the read travels to the replica         1 ms
+//! answer_ms   its response travels back               1 ms
+//! ```
 //!
 //! A node can measure only round trips. So the one-way delay to a replica is taken to be half the round trip of a read.
 //! The rest of a write's round trip, which includes the commit, is the time until the write can be read there.
@@ -40,8 +47,8 @@ const WAIT_TRIALS: usize = 4_000;
 const SEED: u64 = 2012;
 /// The ages of a write, in milliseconds, for which the probability that a read sees it is given.
 pub const AGES_MS: [f64; 10] = [0.0, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1_000.0];
-/// Every R and W up to this value is estimated. A larger R or W is estimated only if R + W ≤ N, because otherwise the
-/// quorums overlap, and no read is stale.
+/// A pair of R and W is always estimated if neither exceeds this value. Any other pair is estimated only if R + W ≤ N,
+/// because otherwise the quorums overlap, and no read is stale.
 const QUORUM_MAX: usize = 2;
 /// How long a report is reused. Frequent requests therefore cost no more than one a second.
 const REUSE_FOR: Duration = Duration::from_secs(1);
@@ -81,7 +88,7 @@ pub(crate) struct Estimator {
     network: Arc<Network>,
     /// Commit times of the local store, as each worker measures them.
     commits: Mutex<Vec<Arc<LatencyWindow>>>,
-    /// The last report for each N.
+    /// The last report for each N, with the time at which it was made.
     last: tokio::sync::Mutex<BTreeMap<usize, (Now, Arc<StalenessReport>)>>,
 }
 
@@ -91,14 +98,15 @@ impl Estimator {
         Self { network, commits: Mutex::default(), last: tokio::sync::Mutex::default() }
     }
 
-    /// Creates a histogram in which one worker records its commit times.
+    /// Creates and registers a histogram, in which one worker thread records how long the local store takes to commit.
     pub(crate) fn shard(&self) -> Arc<LatencyWindow> {
         let shard = Arc::new(LatencyWindow::default());
         self.commits.lock().push(shard.clone());
         shard
     }
 
-    /// Returns a report that is at most a second old. `this` is this node, and `others` are the other members.
+    /// Returns a report that is at most a second old. `this` is this node, and `others` are the other members. `now` is
+    /// an instant on the monotonic clock.
     pub(crate) async fn report(&self, this: NodeId, others: &[NodeId], n: usize, now: Now) -> Arc<StalenessReport> {
         let mut last = self.last.lock().await;
         if let Some((made_at, report)) = last.get(&n)
@@ -193,7 +201,8 @@ fn waits(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<Q
     waits
 }
 
-/// Simulates one write. It goes to this node and to N − 1 random others, and waits for the fastest W of them.
+/// Simulates one write to this node and N − 1 random others. For each W, it appends the time of the W-th fastest
+/// acknowledgement to `waits_ms[W - 1]`.
 fn add_write_trial(
     waits_ms: &mut [Vec<f64>],
     own: &ReplicaLatencies,
@@ -216,8 +225,8 @@ fn add_write_trial(
     }
 }
 
-/// Simulates one read. It has the local copy at once, and waits for the slowest of R − 1 random others. An R for which
-/// too few nodes have measured reads gets no result.
+/// Simulates one read. For each R, it appends the wait to `waits_ms[R - 1]`: the read has the local copy at once, and
+/// waits for the slowest of R − 1 random others. An R for which too few nodes have measured reads gets no result.
 fn add_read_trial(waits_ms: &mut [Vec<f64>], others: &[&ReplicaLatencies], random: &mut SmallRng) {
     let mut slowest_ms = 0.0;
 
@@ -268,8 +277,11 @@ impl Estimate {
     }
 }
 
-/// Draws the delays of each replica in one trial. This node coordinates a write, to itself and N − 1 random other
-/// nodes. Then a random one of these replicas, the *reader*, coordinates a read.
+/// Draws the delays of each replica in one trial, and fills `delays` with them.
+///
+/// This node coordinates a write, to itself and N − 1 random other nodes. Then a random one of these replicas, the
+/// *reader*, coordinates a read. So the write's delays are to and from this node, and the read's to and from the
+/// reader.
 fn draw_trial(own: &ReplicaLatencies, others: &mut [&ReplicaLatencies], random: &mut SmallRng, delays: &mut [Delays]) {
     let n = delays.len();
 

@@ -9,11 +9,18 @@
 //! 3. The earlier manifests are removed.
 //! 4. The table files that only the earlier manifests named are removed.
 //!
-//! So every manifest that may survive a crash still has all of its files.
+//! A start uses the newest intact manifest, and falls back to an earlier one if it must. This order ensures that every
+//! manifest that may survive a crash still has all of its files.
 //!
-//! Writes arrive in numbered *batches*. The arrays of four have an entry for each *keyspace*, one of the engine's
-//! separate maps. The table set also reports *damage*: key ranges that cannot be read. The store *gives up* damage when
-//! it has recorded the loss, and so allows the engine to drop those rows.
+//! Writes arrive in numbered *batches*, which the commit log keeps until they are safely in tables. For example,
+//! manifest 7 covers the batches up to 100, and a flush adds those up to 150:
+//!
+//! ```text
+//!                        manifests   flushed   released
+//! before                 7           100       100
+//! after step 1           7, 8        150       100        a start might still use 7, and replay from 101
+//! after step 3           8           150       150        the log may drop the batches up to 150
+//! ```
 
 mod opening;
 
@@ -67,7 +74,8 @@ struct ManifestState {
     next_number: u64,
     /// The current manifest's tables have all batches up to this number.
     flushed: u64,
-    /// True if the current manifest says that the commit log was damaged.
+    /// True if the current manifest says that the commit log has lost batches. Each start then reports that damage
+    /// again, until the store has given it up (see `damages`).
     log_is_damaged: bool,
     /// The ids of the tables whose files can be removed once no earlier manifest is left.
     obsolete: Vec<u64>,
@@ -127,11 +135,13 @@ impl TableSet {
         self.contents.load()
     }
 
-    /// Returns the damage that the store has not [given up](crate::Engine::give_up) yet.
+    /// Returns the *damage*, the key ranges that cannot be read, which the store has not [given
+    /// up](crate::Engine::give_up) yet. The store gives up damage once it has recorded the loss, and so allows the
+    /// engine to drop those rows.
     pub(super) fn damages(&self) -> Vec<Damage> {
         let damages = &self.shared.damages;
 
-        // A reader may have found damage in a table that has since been replaced.
+        // Forget the damage of tables that have been replaced since a reader found it.
         if damages.any() {
             let contents = self.now();
             damages.retain(|id| contents.all_tables().any(|table| table.info.id == id));
@@ -181,7 +191,8 @@ impl TableSet {
         active
     }
 
-    /// Replaces the `flushed` memtables by `tables`, at most one for each keyspace.
+    /// Replaces the `flushed` memtables by `tables`, which has a slot for each *keyspace*, one of the engine's four
+    /// separate maps. Large values are kept in separate *value tables*, and `values` has those that this flush adds.
     ///
     /// # Errors
     /// The disk returned an error. Nothing has changed, and the files of the new tables may be removed.
@@ -193,7 +204,7 @@ impl TableSet {
     ) -> io::Result<()> {
         let last_batch = flushed.iter().map(|memtables| memtables.highest_sequence()).max().unwrap_or(0);
 
-        // `values` lists the value tables, which hold large values, that this flush adds.
+        // `Some` raises the manifest's `flushed` number, which no other kind of change does.
         self.commit(Some(last_batch), move |current| {
             let mut next = with_value_change(current, &values);
             next.memtables.retain(|memtables| !includes(&flushed, memtables));
@@ -207,7 +218,7 @@ impl TableSet {
         })
     }
 
-    /// Replaces the tables of `merge` by `new_tables`.
+    /// Ends a compaction: replaces its input tables, which `merge` lists, by `new_tables`.
     ///
     /// # Errors
     /// The same as for [`commit_flush`](Self::commit_flush).
@@ -240,6 +251,7 @@ impl TableSet {
     /// # Errors
     /// The same as for [`commit_flush`](Self::commit_flush).
     pub(super) fn persist_given_up_log_damage(&self) -> io::Result<()> {
+        // The manifest has the damage, but the record in memory (`has_log`) has dropped it.
         let is_given_up = self.committed.lock().log_is_damaged && !self.shared.damages.has_log();
         if is_given_up { self.rewrite_manifest() } else { Ok(()) }
     }
@@ -249,8 +261,10 @@ impl TableSet {
         self.commit(None, Contents::clone)
     }
 
-    /// Makes a change durable, and then shows it to readers. `change` computes the new contents from the current ones.
-    /// A flush also passes the number of the last batch that is now in tables.
+    /// Makes a change durable, and then shows it to readers, in the four steps at the top of this file.
+    ///
+    /// `change` computes the new contents from the current ones. It is called at least twice: for the manifest, and for
+    /// the readers. `flushed` is the last batch that a flush has put into tables, and `None` for any other change.
     fn commit(&self, flushed: Option<u64>, change: impl Fn(&Contents) -> Contents) -> io::Result<()> {
         // The names of new tables must be durable before a manifest refers to them.
         sync_dir(&self.tables_dir())?;

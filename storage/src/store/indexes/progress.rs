@@ -4,8 +4,15 @@
 //! saves its [`Progress`] after each page, and continues from there after a restart. docs/internals/formats.md has the
 //! byte tables.
 //!
-//! An *entry* is a row of the index: its prefix, the values of the indexed fields, and a key. Entries and progress rows
-//! all begin with `FIRST_BYTE`, which no bucket name does.
+//! An index consists of *entries*, one engine row for each key and value, and one progress row. Their row keys begin
+//! with `FIRST_BYTE`, which keeps them apart from the keyspace's other rows, since no bucket name begins with it:
+//!
+//! ```text
+//! entry      FIRST_BYTE     bucket 0 hash   [group]   values of the indexed fields   key
+//! progress   FIRST_BYTE 0   bucket 0 hash
+//! ```
+//!
+//! `hash` is that of the index's definition. Everything up to it is the *prefix* of the index's entries.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +47,8 @@ impl IndexId {
         [&[FIRST_BYTE], self.bucket.as_bytes(), &[0], &definition_hash].concat()
     }
 
-    /// The bytes that follow the index's prefix in the entries of a group. They are empty without a group.
+    /// The `[group]` part of an entry. A *grouped* index stores the entries of each group of keys together, so that a
+    /// query can search one group. Other indexes pass `None`, and get no bytes.
     pub(in crate::store) fn group_prefix(group: Option<KeyGroup<'_>>) -> Vec<u8> {
         let Some(group) = group else { return Vec::new() };
         let name = group.name();
@@ -62,7 +70,8 @@ impl IndexId {
     }
 }
 
-/// The stages of an index, in their order. An index that is dropped or damaged goes back to the first.
+/// The stages of an index's build, in their order. An index that is dropped or damaged goes back to `Clearing`, which
+/// removes its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     /// Any entries that are left from an earlier build are removed.
@@ -70,10 +79,12 @@ pub(super) enum Phase {
     Clearing,
     /// The bucket's keys are counted, so that the build can report a percentage.
     Counting,
-    /// The keys that have a *name* get their entries. A name is the row by which listings find a key with a value.
+    /// The main phase: each key that has a value gets its entries. These keys are found by their *names*, the rows that
+    /// listings scan.
     Named,
-    /// Before cluster version 9, expired and deleted documents get their entries too, although they have no name. From
-    /// that version on, this phase does nothing.
+    /// Expired and deleted documents, which have no name, get their entries too. Earlier releases need that, because
+    /// they do not add the entries back when an expired document is renewed. From cluster version 9 on, this phase does
+    /// nothing.
     Unnamed,
     /// The index is complete, and serves queries.
     Ready,

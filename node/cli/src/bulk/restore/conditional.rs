@@ -1,7 +1,8 @@
 //! Writes the keys of a conditional restore (`--missing`, `--undo-from`, `--disks`), while clients may be writing too.
 //!
-//! Each key is read first, and its bucket's policy decides whether to write it. The write has the condition that the
-//! key is still as it was read, so it fails if a client has written the key in between.
+//! Each key is read first, and its bucket's *policy*, which follows from these flags, decides whether to write it. With
+//! `--missing`, for example, it is written only if it has no value. The write has the condition that the key is still
+//! as it was read, so it fails if a client has written the key in between.
 //!
 //! The *saved* versions of a key are those in the backup or on the old disks. Keys with one saved version are written
 //! together in one batch request, one line each. A key with siblings needs a request for each sibling.
@@ -41,7 +42,7 @@ enum PendingOutcome {
 
 /// Reads each key, and writes it if its bucket's policy says so. Returns the outcomes in the order of the keys.
 ///
-/// The reads go through `nodes`. The writes go through `lane`, the client that sends all batches for these keys.
+/// `nodes` and `lane` are both clients of the cluster: the first is for the reads, and the second for the writes.
 pub(super) async fn write(
     plan: &Plan,
     nodes: &BulkClient<'_>,
@@ -84,8 +85,9 @@ async fn read_and_decide(nodes: &BulkClient<'_>, bucket: &BucketPlan, saved: &Sa
         return Ok(NextStep::Report(Outcome::Expired));
     }
 
-    // The read quorum, for the properties that the bucket has during the restore.
+    // R is a majority, or `None` for a linearizable bucket, whose reads take no R.
     let r = bucket.properties.r_during();
+    // The outer error ends the restore. The inner one refuses only this key.
     let current = match CurrentKey::read(nodes, &bucket.name, saved.key.key(), r).await? {
         Ok(current) => current,
         Err(why) => return Ok(NextStep::Report(Outcome::Refused(why))),
@@ -102,7 +104,11 @@ async fn read_and_decide(nodes: &BulkClient<'_>, bucket: &BucketPlan, saved: &Sa
 /// Writes the siblings of a key one by one.
 ///
 /// All writes have the context of the read, so none replaces another. Each has the condition that the key holds exactly
-/// the siblings written so far, so none appears beside a value that a client has written in between.
+/// the siblings written so far, so none appears beside a value that a client has written in between. For example, to
+/// restore the siblings `a` and `b` over `x`:
+///
+/// 1. Write `a` if the ETag is that of `x`. The context covers `x`, so the key then holds `a`.
+/// 2. Write `b` if the ETag is that of `a`. The context does not cover `a`, so the key then holds `a` and `b`.
 async fn write_siblings(
     lane: &Lane,
     bucket: &BucketPlan,
@@ -129,6 +135,7 @@ async fn write_siblings(
                 expected_etag = ETag::of(stored_dots.iter().copied()).map(|etag| etag.to_string());
                 outcome = Outcome::Stored(written);
             }
+            // This sibling has expired and was not stored, so the key's ETag is unchanged.
             Outcome::Expired => {}
             failed => return Ok(failed),
         }

@@ -1,7 +1,8 @@
 //! Chooses the backup to restore, opens it, and warns about what it lacks.
 //!
 //! Each backup has a *manifest* that describes its files. An incremental backup is read together with those that it
-//! builds on. Their manifests form its *chain*, which starts with its own. `catalogue` lists the backups in the folder.
+//! builds on, and their manifests form its *chain*, newest first: for example Wednesday's, Tuesday's, and that of
+//! Monday's full backup. Here `catalogue` is the list of the folder's backups, not the cluster's catalogue.
 
 use jiff::Timestamp;
 use rondo_backup::{BackupName, BackupReader, Damage, Identities, Manifest, State, StoredBackups};
@@ -11,7 +12,8 @@ use crate::bulk::backup::{check_name, no_complete_backup, open_folder};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
-/// Opens the backup that the flags ask for. Also returns the damage to its manifests, which needs `--skip-damaged`.
+/// Opens the backup that the flags ask for. A damaged manifest is an error, unless `--skip-damaged` is set. Then the
+/// damage is returned too.
 pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, Damage), Failure> {
     let identities = read_identities(args)?;
     let (target, catalogue) = open_folder(folder).await?;
@@ -22,18 +24,22 @@ pub(super) async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(Bac
     };
     check_name(&catalogue, folder, name)?;
 
-    // `readable_chain` returns as much of the chain as can be read, and `chain` fails unless all of it is intact.
+    // `chain` serves only as a check: it fails unless every manifest is intact. The restore uses `readable_chain`,
+    // which replaces a damaged manifest by its spare copy, and ends where both are lost.
     let readable_chain = catalogue.readable_chain(name).await;
     let mut damage = Damage::default();
     match catalogue.chain(name) {
+        // Not even this backup's own manifest can be read, so there is nothing to restore.
         Err(error) if readable_chain.is_empty() => return Err(error.into()),
         Err(error) if !args.skip_damaged => return Err(damage_failure(&[error.to_string()])),
         checked => {
-            // The chain is intact, or `--skip-damaged` is set. `record_if_damage` records damage, and passes other errors on.
+            // The usual case, an intact chain, records nothing. Otherwise `--skip-damaged` is set: damage is recorded,
+            // and any other error is returned.
             damage.record_if_damage(checked)?;
         }
     }
 
+    // The manifest of the chosen backup itself.
     let manifest = readable_chain.first();
     if let Some(manifest) = manifest {
         warn_about_gaps(&catalogue, name, manifest);
@@ -91,7 +97,8 @@ fn warn_about_gaps(catalogue: &StoredBackups, name: &BackupName, manifest: &Mani
     say(&format!("warning: {warning}{advice}"));
 }
 
-/// Warns if the backup may already reflect some of the writes that `--undo-from` is meant to undo.
+/// Warns if the backup may already reflect some of the writes to undo. `--undo-from` is the start of the *window*, the
+/// span of time whose writes and deletes the restore reverts.
 fn warn_if_after_window_start(args: &RestoreArgs, name: &BackupName, manifest: &Manifest) {
     if args.undo_from.is_some_and(|from| manifest.finished_at() > from) {
         say(&format!(
@@ -111,7 +118,7 @@ fn warn_about_recovery(catalogue: &StoredBackups, name: &BackupName) {
     }
 }
 
-/// Says whether the backup contains each transaction in full, if the cluster had seen any.
+/// Says whether the backup contains each transaction in full. Says nothing if the cluster had run no transactions.
 fn report_consistency(catalogue: &StoredBackups, name: &BackupName, manifest: &Manifest) {
     let Some(sentence) = manifest.transactions_sentence() else { return };
 

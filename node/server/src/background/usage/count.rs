@@ -154,7 +154,7 @@ pub(super) struct PartitionsCount<'a> {
     partitions: &'a PartitionSet,
     /// What has been counted so far.
     buckets: BTreeMap<String, BucketUsage>,
-    /// Estimates that are better than those from a sample of partitions.
+    /// The caller's estimates for the grouped buckets, which a sample of partitions would misjudge.
     estimates: BTreeMap<String, BucketUsage>,
 }
 
@@ -168,8 +168,12 @@ impl<'a> PartitionsCount<'a> {
         Self { estimates, ..self }
     }
 
-    /// Counts the partitions, beginning with `next`, and sets `next` to where the following count should begin. Returns
-    /// `None` if nothing could be read. Waits for the disk.
+    /// Counts or estimates the usage of each bucket in `self.partitions`. Returns `None` if nothing could be read.
+    /// Waits for the disk.
+    ///
+    /// The count begins at the partition `next` and wraps around. If it leaves partitions unread, it sets `next` to the
+    /// first of them, so that successive counts take different samples. For example, with 40 partitions and a budget
+    /// that ends halfway through the third, 2.5 are read, the numbers are multiplied by 16, and `next` is the fourth.
     ///
     /// Each member counts different partitions, and the results are added up. The result also names, with zeros, the
     /// buckets whose values are all in other partitions of this disk. So such a bucket is still listed if the member
@@ -189,6 +193,9 @@ impl<'a> PartitionsCount<'a> {
             *next = first_unread;
         }
 
+        // Each member counts different partitions, and the caller adds up the results. Name every bucket of this disk,
+        // even with zeros, so that it is listed if the member that counts its keys does not respond. This also lets
+        // `estimate_rest` look up the small buckets that the sample has missed.
         self.add_unseen_buckets();
 
         let all_partitions = self.partitions.len() as f64;
@@ -266,10 +273,13 @@ impl<'a> PartitionsCount<'a> {
                 None => usage.scaled(factor),
             };
 
+            // `usage` is still the unscaled sample. With few keys it is unreliable, so try to count the bucket exactly.
             if usage.keys < SAMPLED_KEYS_MIN
                 && let Some(exact) = self.count_small_bucket(bucket, deadline)
             {
-                // The lookup by name does not find deleted keys, so their number and size come from the estimate.
+                // The lookup by name misses deleted keys, so `tombstones` comes from the estimate. `exact.stored` lacks
+                // their bytes too. If there are any, it is only a lower bound, and the estimate is used if that is
+                // higher.
                 let stored = if estimate.tombstones > 0 { exact.stored.max(estimate.stored) } else { exact.stored };
                 *usage = BucketUsage { tombstones: estimate.tombstones, stored, ..exact };
             } else {

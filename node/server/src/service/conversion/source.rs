@@ -7,8 +7,17 @@
 //! key is refused if it has siblings or conflicting fields, because only its client can choose between them. It is also
 //! refused if the bucket is to hold documents, and the value cannot be one.
 //!
-//! A key's recent receipts are copied together with its value, so that a retry is still recognised afterwards. That is
-//! why deleted and expired keys are read too.
+//! A *receipt* is a key's record of a write with an `Idempotency-Key`. Recent receipts are copied together with the
+//! value, so that a retry is still recognised afterwards. That is why deleted and expired keys are read too.
+//!
+//! ```text
+//! dry run   check_page     lists the live keys, and reads only those that might be refused
+//! copy      list           lists the keys with a value, even an expired one
+//!           read_all       reads the listed keys
+//!           read_deleted   reads deleted keys, which no listing shows
+//! ```
+//!
+//! These are methods of `SourceBucket`. The free functions `list` and `read` send the requests, for any bucket.
 
 use std::sync::Arc;
 
@@ -75,7 +84,8 @@ pub(super) struct CheckedPage {
 impl SourceBucket {
     /// Checks the next keys of a bucket that clients may still be writing.
     pub(super) async fn check_page(&self, after: Option<String>) -> Result<CheckedPage, &'static str> {
-        // `slowest_us` is a time that the clock of every member has reached.
+        // `slowest_us` is the present time on the slowest member's clock, so a value counts as expired only when it has
+        // expired on every member.
         let now_us = self.driver.local.store().clock().slowest_us();
         let page = self.list_at(now_us, after).await?;
         let mut checked = CheckedPage {
@@ -155,7 +165,8 @@ impl SourceBucket {
     }
 }
 
-/// Divides listed keys into batches (*groups*) of up to [`GROUP_BYTES_MAX`], whose values are read together.
+/// Divides listed keys into batches of up to [`GROUP_BYTES_MAX`], whose values are read together. These *groups* have
+/// nothing to do with those of a grouped bucket.
 pub(super) fn groups(mut items: &[ListItem]) -> Vec<&[ListItem]> {
     let mut groups = Vec::new();
     while !items.is_empty() {
@@ -198,6 +209,8 @@ pub(super) async fn list(
             progress: None,
             after: after.clone(),
             limit: LISTED_MAX,
+            // The N with which the bucket was created. The coordinator derives the N in force from it and the
+            // topology's record of resizes.
             n: driver.buckets.first_n(bucket),
             r,
             quorum: QuorumKind::Strict,
@@ -205,6 +218,7 @@ pub(super) async fn list(
             now_us,
             deadline,
         };
+        // `None, None`: any node may be asked, and there is no trace.
         driver.list(request, &view, None, None).await
     })
     .await
@@ -215,6 +229,7 @@ pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -
     retrying(driver, |view, deadline| async move {
         let request = ReadRequest {
             key: key.clone(),
+            // The N with which the bucket was created, as in `list`.
             n: driver.buckets.first_n(key.bucket()),
             r,
             quorum: QuorumKind::Strict,
@@ -240,7 +255,8 @@ fn examine(
     needs_json: bool,
     now_us: u64,
 ) -> KeyContent {
-    // `render` builds the JSON of a document as its value. `shown` gives the versions that a client's read returns.
+    // A document is stored as separate fields, and `render` turns them into one JSON value. `shown` gives the versions
+    // that a client's read returns: no tombstones, no expired values, and no losers of last writer wins.
     object.render();
     let shown = Vec::from_iter(object.shown(now_us, conflict));
 

@@ -1,8 +1,18 @@
 //! Writes a table from rows in key order, for a flush or a compaction.
 //!
-//! The rows are collected into blocks. Each finished block gets an entry in the current *part* of the index, which is
-//! a block too, and is written between the blocks of rows when it is full. Each finished part in turn gets an entry in
-//! the *top* of the index. The file ends with the Bloom filter, the top of the index and the footer.
+//! The rows are collected into blocks, and the index of the blocks has two levels. Each finished block gets an entry in
+//! the current *part* of the index. A full part is written as a block too, and gets an entry in the *top* of the index:
+//!
+//! ```text
+//! rows 1 | rows 2 | part A | rows 3 | rows 4 | part B | Bloom filter | top | footer
+//!
+//! part A -> rows 1, rows 2      top    -> part A, part B
+//! part B -> rows 3, rows 4      footer -> Bloom filter, top
+//! ```
+//!
+//! Blocks are encoded into a buffer, which is written to the file in larger pieces. `BlockBuilder::finish` and `seal`
+//! append a block to that buffer, and return its offset and length in the file, a `BlockHandle`. They take
+//! `written_bytes` to compute the offset, and the table's id as a seed of the checksum.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -52,6 +62,7 @@ pub(in crate::disk) struct TableWriter {
     /// The encoded blocks that follow the first `written_bytes` of the file.
     buffer: Vec<u8>,
     written_bytes: u64,
+    /// How much of the file has been synced. With `AtFullSpeed`, its write-back has only been started.
     synced_bytes: u64,
 
     /// The block of rows that is being filled.
@@ -115,8 +126,8 @@ impl TableWriter {
         Ok(())
     }
 
-    /// Like [`add`](Self::add), for a value table, in which each large value has a block of its own. Returns that
-    /// block.
+    /// Like [`add`](Self::add), for a *value table*: a table of large values, each in a block of its own. Returns the
+    /// position of that block, by which rows of other tables refer to the value.
     pub(in crate::disk) fn add_in_own_block(&mut self, row: &Row) -> io::Result<BlockHandle> {
         self.add(row)?;
         self.end_block_after_last_key()
@@ -148,7 +159,7 @@ impl TableWriter {
 
         let id = self.info.id;
         let filter_bits = if self.kind.has_filter() { Filter::build(&self.hashes) } else { Vec::new() };
-        // `seal` appends the bytes as a block with a checksum, and returns its position.
+        // The filter's block is written even if it is empty.
         let filter = seal(&filter_bits, Codec::Plain, id, self.written_bytes, &mut self.buffer);
         let top = self.top.finish(Codec::Plain, id, self.written_bytes, &mut self.buffer);
         self.buffer.extend_from_slice(&Footer { filter, top }.encode(id));
@@ -161,7 +172,7 @@ impl TableWriter {
         Ok(self.info)
     }
 
-    /// Ends the current block when the next key is not known.
+    /// Ends the current block when the next key is not known. Its index key is the lowest key after its last one.
     fn end_block_after_last_key(&mut self) -> io::Result<BlockHandle> {
         self.end_block(&key_after(&self.last_key))
     }

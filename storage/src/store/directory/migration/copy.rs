@@ -1,8 +1,16 @@
-//! The first step of a migration: copies the rows of an engine of format 1 into a new engine. Objects and hints keep
-//! their bytes, and so their contexts and ETags.
+//! Copies the rows of an engine of format 1, which Rondo's first release wrote, into an engine of the present format.
 //!
-//! The rows are written in batches. Each batch includes the [`MigrationLedger`], which says how far the copy has come,
-//! so a migration that is interrupted resumes after its last batch.
+//! This is the first step of a migration at startup. The caller then checks the new engine, and puts it in place of the
+//! old one. Objects and hints keep their bytes, and so their contexts and ETags.
+//!
+//! The rows are written in batches. Each batch includes the [`MigrationLedger`], a row that says how far the copy has
+//! come, so a migration that is interrupted resumes after its last batch. The ledger's fields are:
+//!
+//! - `source`: a fingerprint of the old engine, which changes if the first release opens that engine again.
+//! - `after`: the last key that was copied in each keyspace.
+//! - `written`: the count and checksum of the rows written, against which the caller checks the new engine.
+//! - `damage`: the first damage found in the old engine. The copy goes on without the damaged rows, and the caller
+//!   arranges a refill from the other replicas.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,7 +62,7 @@ impl NewEngine {
         if exists(path)?
             && let Ok(engine) = DiskEngine::open(path, options)
             && let Some(ledger) = MigrationLedger::read(&engine)
-            // The fingerprint changes whenever the first release opens the old engine.
+            // A changed fingerprint means that the first release has run again, and may have changed copied rows.
             && ledger.source == old.fingerprint()
             && engine.damage().is_empty()
         {
@@ -65,8 +73,10 @@ impl NewEngine {
         Ok(None)
     }
 
-    /// Creates an empty engine. Its sequence numbers continue those of the old engine, so that the high-water mark,
-    /// which records the last durable number, stays valid.
+    /// Creates an empty engine, whose sequence numbers continue those of the old one.
+    ///
+    /// The last durable sequence number is also stored outside the engine. An engine that began again at 0 would fall
+    /// short of it, and seem to have lost writes.
     pub(super) fn create(
         path: &Path,
         old: &OldEngine,
@@ -86,8 +96,7 @@ impl NewEngine {
         self.engine.status().table_bytes
     }
 
-    /// Copies the remaining rows, and closes the engine. All of them are then on disk. `ledger.after` has the last key
-    /// that was copied in each keyspace.
+    /// Copies the remaining rows, and closes the engine. All of them are then on disk.
     pub(super) fn fill(
         mut self,
         old: &OldEngine,
@@ -114,9 +123,10 @@ impl NewEngine {
         Ok(self.ledger)
     }
 
-    /// Adds an object with its index entries, such as its name and its expiry times. They are derived from the object
-    /// instead of being copied, because format 1 keeps the names of deleted keys, and has no entries for expiry or
-    /// reaping.
+    /// Adds an object with its *index entries*: the extra rows by which listings, expiry and reaping find the key.
+    ///
+    /// These are derived from the object instead of being copied, because format 1 keeps the listing entries of deleted
+    /// keys, and has no entries for expiry or reaping.
     fn add_object(&mut self, row: Bytes, envelope: Bytes) {
         let Ok(object) = Object::decode(&envelope) else {
             self.ledger.damage.get_or_insert_with(|| "the envelope of an object is damaged".into());
@@ -158,6 +168,7 @@ impl NewEngine {
 
         let (sender, written) = sync_channel(1);
         let done = Box::new(move |result| drop(sender.try_send(result)));
+        // The engine's `generation` counts its write failures. It refuses a batch that names an outdated one.
         self.engine.submit_copy(self.engine.generation(), std::mem::take(&mut self.batch), done)?;
         written.recv().unwrap_or(Err(EngineError::Closed))
     }
@@ -169,8 +180,8 @@ impl NewEngine {
     }
 }
 
-/// Converts the file with the last starts of the other nodes into the row that the present format uses. The starts are
-/// needed to notice when one of these nodes starts on an old copy of its disk.
+/// Converts the file in which format 1 records the last known start of each other node into the row that the present
+/// format uses. The record lets this node notice when another one restarts on an old copy of its disk.
 fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
     let starts: BTreeMap<NodeId, NodeStart> = match files::read_sealed(starts_file) {
         Err(error @ DirectoryError::Damaged { .. }) => {
