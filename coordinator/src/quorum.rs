@@ -5,11 +5,17 @@
 //! how many there are. It does not know what the votes are about. The design follows the put core of Riak KV.
 //!
 //! A quorum is a list of requirements, each of the form "so many votes from this set of replicas". Most requests have
-//! one. `each-quorum` has one for each site, and a write to a moving partition has them for both the old and the new
-//! replicas. A set of replicas is a bit mask, in which bit `i` stands for `Quorum::replicas[i]`.
+//! one, and `each-quorum` has one for each site. A write to a moving partition needs votes from both the old and the
+//! new replicas. With W=2, while D replaces C:
 //!
-//! A *fallback* can cast the vote of a replica in a sloppy quorum. The *first set* is the replicas that serve reads,
-//! and a moving partition adds a second set.
+//! ```text
+//! first set    2 of A, B, C     the replicas that serve reads
+//! second set   2 of A, B, D
+//! ```
+//!
+//! The votes of A and B meet both requirements. Those of A and C meet only the first.
+//!
+//! In a sloppy quorum, a fallback can cast the vote of a replica.
 
 use rondo_ring::topology::Placement;
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
@@ -22,6 +28,9 @@ use crate::sites::site;
 type ReplicaMask = u32;
 
 /// The state of one replica's vote.
+///
+/// It normally goes from `Open` to `Asked`, and ends as `Cast` or `Failed`. Three methods take it back to `Open`:
+/// `reopen` from `Asked` or `Cast`, `forgive` from `Failed`, and `reset_votes` from `Cast`, for all replicas at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     /// The replica was not asked yet.
@@ -76,7 +85,7 @@ struct CountedReplica {
 }
 
 /// The tally of R or W for one request over the replicas of its key. Each replica counts at most once, through its own
-/// vote or that of a fallback, and its first result is final.
+/// vote or that of a fallback, and a second result from it is ignored.
 ///
 /// While a partition moves, a write needs votes from its old and from its new replicas ([`add_set`]). A replica
 /// that stays is in both sets, and its one vote counts in both.
@@ -88,11 +97,11 @@ pub struct Quorum {
     replicas: SmallVec<CountedReplica, 3>,
     /// The quorum is met when all of these are.
     requirements: SmallVec<RequiredVotes, 3>,
-    /// The first set of replicas. The response to the client reports the votes from this set.
+    /// The replicas that were passed to `new`, which serve reads. The client is told of the votes from this set only.
     first_set: ReplicaMask,
     /// The replicas that are in every set.
     in_all_sets: ReplicaMask,
-    /// The votes needed from the first set.
+    /// The number of votes needed from the first set. It is only for callers: the tally itself uses `requirements`.
     required: u8,
     /// Fallbacks that were asked. Empty unless a replica is missing in a sloppy quorum.
     fallbacks: Vec<Fallback>,
@@ -134,7 +143,8 @@ impl Quorum {
         (usage, level): (LevelUse, ConsistencyLevel),
         own_site: &str,
     ) -> Self {
-        // The two sets have different N while the bucket's N changes.
+        // While a partition moves, reads use the old replicas until the data is copied, and then the new ones. Writes
+        // need the respective `other_set` too. The two sets have different N while the bucket's N changes.
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
         let site_of = |node| site(topology, node);
 
@@ -177,6 +187,7 @@ impl Quorum {
         self.in_all_sets &= set;
 
         let in_site = |site: &str| self.set_of(|node| replicas.contains(&node) && site_of(node) == site);
+        // Normally N, but fewer in a cluster with fewer than N nodes.
         let existing = (replicas.len() as u8).clamp(1, n.get());
 
         let requirement = match level {
@@ -215,6 +226,7 @@ impl Quorum {
         }
 
         self.requirements.push(RequiredVotes { set: others, votes: 1 });
+        // That is this replica's vote plus the other one.
         self.required = 2;
     }
 
@@ -244,7 +256,7 @@ impl Quorum {
         self.count(self.first_set, &[Vote::Cast])
     }
 
-    /// Records that the replica was asked.
+    /// Records that the replica was asked. The caller sends the request.
     pub fn ask(&mut self, node: NodeId) {
         self.change(node, &[Vote::Open], Vote::Asked);
     }
@@ -256,6 +268,7 @@ impl Quorum {
             return;
         }
 
+        // If the node is a fallback, it votes for its replica, unless that vote is cast already or lost.
         let Some(index) = self.fallbacks.iter().position(|fallback| fallback.node == node) else { return };
         let replica = self.fallbacks[index].replica;
         let is_first_vote = self.change(replica, &[Vote::Open, Vote::Asked, Vote::FallbackAsked], Vote::Cast);
@@ -302,7 +315,7 @@ impl Quorum {
         let is_replica = |node: NodeId| self.replicas.iter().any(|replica| replica.node == node);
         self.fallbacks = before.fallbacks.iter().filter(|fallback| is_replica(fallback.replica)).copied().collect();
 
-        // A node counts only once. If it was asked as a fallback and is now a replica, it does not vote as a replica.
+        // Rare: a node that was asked as a fallback is now a replica. It must count only once, so its own vote fails.
         for index in 0..self.fallbacks.len() {
             self.change(self.fallbacks[index].node, &[Vote::Open], Vote::Failed);
         }
@@ -342,7 +355,7 @@ impl Quorum {
         self.replicas.iter().any(|replica| replica.node == node && replica.vote == vote)
     }
 
-    /// Clears all votes cast, for the second round of a write.
+    /// Clears all votes cast, for a write that needs a second round of acknowledgements. Failed replicas stay failed.
     pub fn reset_votes(&mut self) {
         for replica in &mut self.replicas {
             if replica.vote == Vote::Cast {
@@ -399,7 +412,9 @@ impl Quorum {
         self.requirements.iter().all(|requirement| self.count(requirement.set, counted) >= requirement.votes)
     }
 
-    /// Returns true if `node` was not asked yet, and its vote is needed even if all replicas that were asked do vote.
+    /// Returns true if `node` was not asked yet, and more votes are needed even if all replicas that were asked vote.
+    ///
+    /// With R=2, once A and B are asked, `wants(C)` is false, but `could_use(C)` stays true until both have voted.
     pub fn wants(&self, node: NodeId) -> bool {
         self.would_help(node, &[Vote::Cast, Vote::Asked, Vote::FallbackAsked])
     }

@@ -6,7 +6,8 @@
 //!   some recent *updates*, which are new records and accusations.
 //! - A node *accuses* a member that neither it nor its *helpers*, a few other members that it asks to try, can reach.
 //!   A live member refutes the accusation by raising its stamp. Otherwise it is marked down after a few seconds.
-//! - Until the catalogue replaces it, gossip also spreads the [`Registry`] of bucket properties and access tokens.
+//! - Only for compatibility: below cluster version 7, gossip also spreads bucket properties and access tokens, as the
+//!   entries of the [`Registry`]. In later clusters the catalogue has them, and the registry is empty.
 //!
 //! [`Gossip::handle`] answers a request, [`Gossip::reply`] takes a reply, and [`Gossip::tick`] advances the time. After
 //! each of these calls, [`Gossip::take_requests`] returns the requests to send. The driver need not report a request
@@ -63,11 +64,12 @@ pub struct Gossip {
     options: GossipOptions,
     seeds: Vec<String>,
     random: Random,
+    /// The *member table*: this node's own record, and the record and state of each other member.
     members: Members,
     registry: Registry,
     /// The epoch of the catalogue, once the catalogue has replaced the registry.
     catalogue: Option<Epoch>,
-    /// Which topology this node uses, as a position in the chain of decided topologies.
+    /// Identifies the topology that this node uses. Exchanges carry it, so that a node notices when it is behind.
     topology: Position,
 
     /// Detects pauses of this process from the gaps between the driver's calls.
@@ -111,7 +113,7 @@ pub struct Gossip {
     turn: usize,
     /// When each member last had its turn.
     last_contact: BTreeMap<NodeId, Duration>,
-    /// When the next member is contacted.
+    /// The time at which the next member is contacted. Unlike `turn`, this is not an index.
     next_turn: Duration,
     /// When this node next looks for missing members through the seeds.
     next_search: Duration,
@@ -183,15 +185,16 @@ impl Gossip {
         gossip
     }
 
-    /// Announces that this node serves requests from now on. `instance` is the id of its storage instance, and `start`
-    /// is the number of its current start ([`NodeInfo::start`]).
+    /// Announces that this node serves requests from now on. `instance` is the id of its storage instance. `start` is
+    /// not a time, but a number that rises with each start of the node ([`NodeInfo::start`]).
     pub fn begin(&mut self, instance: u64, start: u64) {
         self.members.change_this(|this| {
             this.instance = instance;
             this.start = start;
 
-            // If the data directory is an old copy, its incarnation may be lower than one that other nodes have seen,
-            // and they would ignore this record. `start` is higher than all of those incarnations.
+            // Stamps are compared by their incarnation first. Rarely, the data directory is an old copy. Its
+            // incarnation may then be lower than one that other nodes have seen, and they would ignore this record.
+            // `start` is higher than all of those incarnations.
             this.incarnation = this.incarnation.max(start);
             this.raise_stamp(this.stamp());
         });
@@ -278,13 +281,16 @@ impl Gossip {
 
         match message {
             Message::Exchange(exchange) => self.on_exchange_request(from, *exchange),
+            // The sender asks this node to be its helper. A helper sends its result later, as a `ProbeReport`.
             Message::AskProbe(node) => self.on_probe_request(from, node),
             Message::ProbeReport(report) => {
                 self.on_probe_report(from, report);
                 Message::Ok
             }
+            // A summary has one hash for each part of the member table or registry, to find where two nodes differ.
             Message::Summary(their_hashes) => self.on_member_summary(&their_hashes),
             Message::RegistrySummary(their_hashes) => self.on_registry_summary(&their_hashes),
+            // `wants` names the entries that the sender lacks.
             Message::Registry { entries, wants } => {
                 self.receive_entries(entries);
                 Message::Registry { entries: self.registry.entries_to_send(&wants), wants: Vec::new() }
@@ -306,6 +312,7 @@ impl Gossip {
                 self.on_exchange_reply(from, request, sent, *exchange)
             }
             (Message::AskProbe(node), Message::Declined(_)) => self.on_probe_declined(from, *node),
+            // The replies to summaries. `buckets` numbers the parts whose hashes differ; these are not buckets of keys.
             (_, Message::Digests { buckets, digests }) => self.on_member_digests(from, &buckets, &digests),
             (_, Message::RegistryDigests { buckets, digests }) => self.on_registry_digests(from, &buckets, &digests),
             (_, Message::Registry { entries, .. }) => self.receive_entries(entries),
@@ -386,7 +393,7 @@ impl Gossip {
         &self.reached_by
     }
 
-    /// The number of members that this node believes to be down.
+    /// The number of members that are down: marked so for the whole cluster, or only in this node's opinion.
     pub fn down(&self) -> usize {
         let marked_down = self.members.others().values().filter(|member| member.down).count();
 
@@ -412,6 +419,7 @@ impl Gossip {
         }
     }
 
+    /// The time without pauses. It is behind the `now` that the driver passes in by the length of those pauses.
     fn now(&self) -> Duration {
         self.running_time
     }

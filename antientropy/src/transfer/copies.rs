@@ -1,15 +1,14 @@
 //! The part of [`Transfers`] that schedules the copies of the partitions for which this node becomes a replica.
 //!
-//! The topology names the *sources* of each such partition, which are old replicas. This node runs one [`Exchange`]
-//! with each source in turn, for several partitions at a time. It reports complete copies to the voters, who then move
-//! those partitions to their next phase. A copy is identified by its partition and by `since`, the epoch of the
-//! topology in which it began.
+//! Say this node replaces a lost member as a replica of partition 7, whose other replicas are A and B:
 //!
-//! A copy may skip unreachable sources in a region that comes later in the replica list. This node then *distrusts* the
-//! partition, so that its reads do not count until a refill has fetched the rest (A8).
+//! 1. `plan_copies`: topology 12 begins the move, and names A and B as the *sources*. This node adds a `Receiving`, the
+//!    state of one copy, to `self.receiving`. Its `since` is 12, which tells it from later copies of partition 7.
+//! 2. `next_copy`: an [`Exchange`] fetches from A the rows that this node lacks. Other partitions run at the same time.
+//! 3. `on_copy_step`: that exchange succeeds, so `next_copy` begins one with B.
+//! 4. `copied`: after the last source, this node reports the copy to the voters, who let the move continue.
 //!
-//! `Transfers` has a `Receiving` for each current copy in `receiving`, and counts the partitions that are still to come
-//! in `waiting`. A source is *far* if its round trip is long, which gives it an entry in `distances`.
+//! Rarely, a copy skips sources, because their region is unreachable. See `next_distrust`.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use super::{TransferAction, Transfers, partitions};
 
 /// Maximum number of partitions that a node copies at a time.
 const COPYING_MAX: usize = 8;
-/// The higher limit for far sources, where each request takes a long round trip. Their pages are a quarter as large.
+/// The higher limit for *far* sources, those with a long round trip. Their pages of rows are a quarter as large.
 const FAR_COPYING_MAX: usize = 32;
 
 impl Transfers {
@@ -41,7 +40,8 @@ impl Transfers {
             }
         }
 
-        // An earlier copy that does not continue is added to `arrived`, the totals for operators.
+        // An earlier copy continues if it has the same `since`, and either has the same sources or is finished. Of any
+        // other, only its `share` (the fraction done, 0 to 1) is kept in `arrived`, the progress that operators see.
         for (partition, earlier) in earlier_copies {
             match self.receiving.get_mut(&partition) {
                 Some(receiving) if receiving.continues(&earlier) => *receiving = earlier,
@@ -49,6 +49,7 @@ impl Transfers {
             }
         }
 
+        // `waiting` too is only for that progress, which starts from zero once nothing is left to copy.
         self.waiting = partitions(topology).filter(|&partition| self.receives_later(topology, partition)).count();
         if self.receiving.is_empty() && self.waiting == 0 {
             self.arrived = ReceivedTotals::default();
@@ -58,17 +59,17 @@ impl Transfers {
     /// The copy of a partition, if this node has to receive the partition now.
     fn plan_copy(&self, topology: &Topology, partition: PartitionId) -> Option<Receiving> {
         let placement = topology.placement(partition, topology.n());
-        // A partition is copied in the phase `Filling` of its move. Before the move it is in `Old`.
+        // A move has the phases `Old` (not begun), `Filling` (the new replicas copy), `Filled` and `New`.
         if placement.phase != Phase::Filling {
             return None;
         }
 
-        // `handovers` lists each new replica (`receiver`) with its sources.
+        // `handovers` lists each new replica (`receiver`) with its sources. It is unrelated to a drain's handover.
         let mut handover = topology.handovers(partition).into_iter().find(|handover| handover.receiver == self.this)?;
         // The nearest source comes first. Near nodes have no entry in `distances`, and `None` sorts first.
         handover.sources.sort_by_key(|source| self.distances.get(source));
 
-        // The sources that the copy may skip if they are unreachable.
+        // The sources whose region comes after this node's in the replica list. They may be skipped if unreachable.
         let later_sources = topology.later_sources(partition, &handover);
         Some(Receiving::new(placement.since, handover.sources.to_vec(), later_sources))
     }
@@ -79,18 +80,25 @@ impl Transfers {
             return false;
         }
 
-        // This node receives the partition if it is a replica only in the layout after all moves (`goal`), or if a
-        // change of a bucket's N (a resize) has yet to reach the partition and makes it a receiver.
+        // The members change, and this node is a replica in the layout after all moves (`goal`), but not yet now.
         let is_among = |replicas: &[NodeId]| replicas.contains(&self.this);
         if is_among(topology.goal().replicas(partition)) && !is_among(topology.current().replicas(partition)) {
             return true;
         }
 
+        // Or a change of a bucket's N has yet to reach the partition, and will make this node a new replica.
         topology.is_resize_pending(partition)
             && topology.handovers(partition).iter().any(|handover| handover.receiver == self.this)
     }
 
-    /// Returns the action that distrusts the partitions whose copies have skipped sources.
+    /// Returns the action that *distrusts* the partitions whose copies have skipped sources. This is rare.
+    ///
+    /// Such a copy may lack rows. The action marks its partition on disk, so that this node's reads of it count in no
+    /// quorum until a refill has fetched the rest (A8). The copy's `later_state` tracks this:
+    ///
+    /// - `Skipped`: `Receiving` has given up the unreachable sources.
+    /// - `Distrusting`: this method has returned the action.
+    /// - `LeftToRefill`: the mark is durable (`on_distrusted`). Before that, the copy is never reported as complete.
     pub(super) fn next_distrust(&mut self) -> Option<TransferAction> {
         let mut copies = Vec::new();
         for (&partition, receiving) in &mut self.receiving {
@@ -123,6 +131,8 @@ impl Transfers {
         }
 
         for (&partition, receiving) in &mut self.receiving {
+            // `exchange` is `None` until the exchange with the current source begins. `source()` is that source, or
+            // `None` once all are done.
             if receiving.exchange.is_none()
                 && let Some(source) = receiving.source()
             {
@@ -137,11 +147,13 @@ impl Transfers {
         None
     }
 
-    /// The copies whose current exchange will bring more rows, in ascending order of their partitions.
+    /// The copies whose current exchange will bring more rows, in ascending order of their partitions. An exchange that
+    /// only waits for a sync of the disk is not `Running`.
     fn running(&self) -> impl Iterator<Item = (&PartitionId, &Receiving)> {
         self.receiving.iter().filter(|(_, receiving)| receiving.exchange == Some(ExchangeStatus::Running))
     }
 
+    /// Whether the copy's current source has a long round trip. Only such nodes have an entry in `distances`.
     fn has_far_source(&self, partition: PartitionId) -> bool {
         let source = self.receiving.get(&partition).and_then(Receiving::source);
         source.is_some_and(|source| self.distances.contains_key(&source))
@@ -155,7 +167,7 @@ impl Transfers {
             return true;
         }
 
-        // Wait for every near copy of a lower partition, unless it is stuck (`obstacle`).
+        // Wait for every near copy of a lower partition that makes progress. A stuck copy has an `obstacle`.
         let has_to_wait = self.running().any(|(&other, receiving)| {
             other < partition && !self.has_far_source(other) && receiving.obstacle.is_none()
         });
@@ -163,7 +175,7 @@ impl Transfers {
     }
 
     /// Whether the copy of this partition that began in the topology `since` is still valid. If not, rows that have
-    /// waited for their turn must not be merged, because their keys may have been deleted meanwhile, and would come
+    /// waited for their turn must not be merged: their keys may have been deleted and reaped meanwhile, and would come
     /// back (A7).
     pub fn receives(&self, partition: PartitionId, since: Epoch) -> bool {
         self.receiving.get(&partition).is_some_and(|receiving| receiving.since == since)
@@ -178,6 +190,7 @@ impl Transfers {
             || self.receiving.values().any(is_about_to_begin)
     }
 
+    /// Records the progress that an exchange has just made. If it has succeeded, the copy moves on to its next source.
     pub(super) fn on_copy_step(&mut self, exchange: &mut Exchange, now: Duration) {
         let bytes = exchange.take_bytes();
         self.arrived.add(bytes, now);
@@ -212,13 +225,16 @@ impl Transfers {
 
         let mut copied = Vec::new();
         for (&partition, receiving) in &self.receiving {
-            // The greatest N of the buckets whose reads count in this partition; 0 if none do.
+            // This node's reads of the partition count in quorums for the buckets with an N up to `n_trusted`. Normally
+            // that is all buckets. While the partition awaits a refill, it is none (0) or only those with a low N.
             let n_trusted = if untrusted.contains(&partition) {
                 partly_trusted.get(&partition).copied().unwrap_or(0)
             } else {
                 FULLY_TRUSTED
             };
 
+            // A normal copy is complete if all sources are done and it is fully trusted. One that has skipped sources
+            // must be trusted only for the buckets that have no replica in the skipped regions.
             if receiving.is_complete(n_trusted) {
                 copied.push(PartitionCopied { receiver: self.this, partition, since: receiving.since });
             }

@@ -4,6 +4,10 @@
 //! coordinator normally *resolves* the intents, by committing or aborting them. If it does not, the next request for
 //! such a key does. The sweeper handles the keys that get no request: once a second it lists the intents on this disk,
 //! and resolves those that it has been seeing for too long.
+//!
+//! Say a coordinator writes intents to the keys `a` and `b`, and crashes before it commits. The sweeper on a replica of
+//! `b` finds the same intent in sweep after sweep. After a few seconds it aborts the transaction, and unlocks `b`. Had
+//! the coordinator committed before it crashed, the sweeper would apply the intent instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,9 +60,12 @@ pub(crate) async fn sweep(driver: Arc<Driver>, worker: Worker) {
 }
 
 struct Sweeper {
+    /// Runs requests on this node, as it does for clients.
     driver: Arc<Driver>,
+    /// Reports the sweeper's activity and failures to operators.
     worker: Worker,
-    /// The intents that the last sweep listed, each with the time at which a sweep first saw it.
+    /// The intents that the last sweep listed, of keys that this node replicates. Each has the instant at which a sweep
+    /// first saw it.
     first_seen: BTreeMap<IntentId, Now>,
     /// The key after which the next sweep lists intents. `None` is the beginning.
     page_after: Option<Key>,
@@ -71,7 +78,8 @@ impl Sweeper {
             return false;
         }
 
-        // Only linearizable buckets get new intents. `register_factors` is empty if there is no such bucket.
+        // The last sweep has found intents, or a linearizable bucket exists: only those get new intents.
+        // `register_factors` has the N of each such bucket.
         !self.first_seen.is_empty() || !self.driver.buckets.register_factors().is_empty()
     }
 
@@ -102,6 +110,7 @@ impl Sweeper {
         }
 
         // A transaction on large values gets more time, because aborting it would only make it start again.
+        // `time_to_write` is the extra time that a healthy coordinator may need for all listed rows; 0 for small ones.
         let sizes = driver.local_sizes(self.first_seen.keys().map(|(key, _)| key));
         let overdue = self.older_than(patience + GRACE + sizes.time_to_write(), now);
         let stuck = self.older_than(STUCK_AFTER + sizes.time_to_write(), now).len();
@@ -121,8 +130,12 @@ impl Sweeper {
             }
         }
 
-        // After a full page, the next sweep continues after the last overdue intent. A page on which nothing is overdue
-        // yet is listed again, so that each of its intents gets its turn.
+        // Usually all intents fit in one page, and every sweep starts at the beginning. The four cases are, in order:
+        // 1. The page is full, so more intents may follow. Continue after the last one that was overdue.
+        // 2. The page is not full, so it is taken to be the last. Start again at the beginning.
+        // 3. The page is empty. Start again too.
+        // 4. Nothing is overdue yet. List the same page again, because `first_seen` remembers only one page: if the
+        //    sweeps moved on, its intents would never grow old.
         let is_page_full = self.first_seen.len() >= INTENTS_MAX;
         match overdue.last() {
             Some((key, _)) if is_page_full => self.page_after = Some(key.clone()),
@@ -147,19 +160,22 @@ fn is_replica_of(driver: &Driver, key: &Key) -> bool {
 /// Resolves an intent on this disk, and aborts its transaction if that is undecided. Returns whether it succeeded.
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: IntentSerial, deadline: Now) -> bool {
     // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
-    // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
+    // leader first.
+    //
+    // `caller` matters only in a rare case: a bucket that has lost data refuses the calls of a `Client`, but allows
+    // those of a `Restore`. This read should work even there.
     let mut errand = CallContext { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(RegisterCall::read(key), &errand).await else { return false };
 
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
-        // The current version does not have this intent. Settling the key gives all replicas that version.
-        // The 0 is the lowest counter that the version must have, so any version will do.
+        // The leader's version does not have this intent, so the local copy differs. `settle` brings all replicas
+        // to the same version. The 0 is the lowest version number that is acceptable, so any version will do.
         return driver.clone().settle(key.clone(), 0).await.is_ok();
     };
 
-    // The primary is the intent that records the transaction's decision. In a bucket that has lost data,
-    // `Caller::Restore` would treat a missing primary as already removed, although it may only be lost. With
-    // `Caller::Client`, the call fails instead.
+    // Resolving looks up the transaction's decision, which one of its intents, the *primary*, records. In a bucket that
+    // has lost data, the primary may be lost too, and a `Restore` would conclude that it was removed in the normal way.
+    // As a `Client`, the call fails instead.
     errand.caller = Caller::Client;
     reached("intents swept");
 

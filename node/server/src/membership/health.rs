@@ -4,8 +4,8 @@
 //! a second. The monitor returns actions, such as probes, and a [`Verdict`]: which peers have stalled, and whether this
 //! node can write. Routing, readiness and the status all read that verdict from [`NodeHealth`].
 //!
-//! A *probe* is a request that measures a peer. An *echo* is a large message that a peer sends back. It shows whether
-//! the network path to that peer is *narrow*, which means that it loses large packets.
+//! A sample is taken every `TICK` (50 ms). While the monitor has doubts about a peer or the disk, it is *alert*, and
+//! gets one every `ALERT_INTERVAL` (10 ms), because requests may be waiting for the node in question.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,9 +29,10 @@ pub(crate) struct NodeHealth {
     verdict: ArcSwap<Verdict>,
     /// The pauses of this process, and the times of its disk's syncs.
     own_times: Arc<OwnTimes>,
-    /// The latest values of this node's counters, until the monitor has seen them.
+    /// The latest reading of the disk's counters, such as the number and duration of syncs. The next sample takes it,
+    /// so most samples have none.
     totals: Mutex<Option<Totals>>,
-    /// The echoes that have come back since the last check.
+    /// The echoes (large test messages) that peers have sent back since the last check.
     echoes: Mutex<Vec<Echo>>,
 }
 
@@ -40,13 +41,13 @@ impl NodeHealth {
         Arc::new(Self { verdict: ArcSwap::default(), own_times, totals: Mutex::default(), echoes: Mutex::default() })
     }
 
-    /// The latest verdict. Nothing is wrong until this node is a member. Takes no lock, because every response needs
-    /// it.
+    /// The latest verdict. Until this node is a member, the verdict is that all is well. Reading takes no lock, because
+    /// every response needs the verdict.
     pub(crate) fn verdict(&self) -> Guard<Arc<Verdict>> {
         self.verdict.load()
     }
 
-    /// Hands the monitor the current values of this node's counters. The driver cannot read them itself, because
+    /// Hands the monitor the current values of the disk's counters. The driver cannot read them itself, because
     /// reading them may wait for a slow disk.
     pub(crate) fn note_totals(&self, totals: Totals) {
         *self.totals.lock() = Some(totals);
@@ -57,7 +58,8 @@ impl NodeHealth {
         self.own_times.total_pause()
     }
 
-    /// The longest that a client's request may have been on its way, including any wait while this process was paused.
+    /// How long ago a request that arrives now may have been sent. This is assumed to be ten seconds, plus the time
+    /// that the request may have waited in a socket while this process was paused.
     pub(crate) fn longest_transit(&self) -> Duration {
         self.own_times.longest_transit()
     }
@@ -98,15 +100,15 @@ impl HealthDriver {
             if now >= next_tick {
                 // A long gap between two of these calls shows that the process was paused.
                 self.health.own_times.note_running();
-                // The ticks keep their rate, but do not catch up after a pause.
+                // A tick that is a little late keeps the schedule. One that is late by `ALERT_INTERVAL` or more starts
+                // a new schedule, so that the ticks missed in a pause are not made up for.
                 let was_paused = now >= next_tick + ALERT_INTERVAL;
                 next_tick = if was_paused { now + TICK } else { next_tick + TICK };
             }
 
             self.check();
 
-            // The monitor is *alert* while it has doubts about a peer or the disk. It then gets samples between the
-            // ticks too.
+            // An alert monitor gets samples between the ticks too.
             let next_check = if self.monitor.is_alert() { next_tick.min(now + ALERT_INTERVAL) } else { next_tick };
             tokio::time::sleep_until(self.clock.instant(next_check)).await;
         }
@@ -140,10 +142,13 @@ impl HealthDriver {
 
     fn carry_out(&self, action: Action) {
         match action {
+            // A probe is a small request that measures how fast a peer is.
             Action::Probe(probe) => self.sampler.probe(probe),
             // A peer that keeps stalling is asked to let other replicas lead its linearizable keys.
             Action::AskToStepDown(node) => self.sampler.ask_to_step_down(node),
+            // A timed sync shows whether this node's own disk works, and whether it is as slow as a peer's.
             Action::SyncOwnDisk => self.sampler.sync_own_disk(),
+            // An echo is a large message that the peer sends back. It tests whether the path loses large packets.
             Action::Echo(echo) => {
                 let health = self.health.clone();
                 let on_return = Box::new(move || health.echoes.lock().push(echo));
@@ -158,8 +163,9 @@ impl HealthDriver {
             return;
         }
 
-        // The figures in a verdict change often, and a new view has a cost. So the membership task is only told of
-        // changes that affect where requests go.
+        // The figures in a verdict change often, and building a new view of the cluster has a cost. So the membership
+        // task is only told of changes that affect where requests go: which nodes to avoid (`routing`), and the peers
+        // whose paths lose large packets (`narrow_paths`).
         let affects_routing = verdict.routing != before.routing || verdict.narrow_paths != before.narrow_paths;
         if affects_routing {
             tracing::debug!(?verdict, "the verdict on the nodes has changed");
@@ -173,6 +179,7 @@ impl HealthDriver {
     }
 }
 
+// `Member` is the state of the membership task. That task runs this method when it gets the event from `publish` above.
 impl Member {
     /// Stops gossip over the paths that lose large packets (G29), and publishes a view that routes by the new verdict.
     fn follow_verdict(&mut self) {

@@ -8,6 +8,9 @@
 //! 2. If buckets differ in their N, it counts their sizes, to know how the data is divided among them.
 //! 3. It compares the present layout with the final one (`forecast/growth.rs`), with the proposal and without it.
 //!
+//! Say a member has 10 GiB of room, and would receive 14 GiB if another member left. It would lack 4 GiB, so the leave
+//! is refused. If it lacks those 4 GiB even without the leave, because of an earlier move, the leave is allowed.
+//!
 //! The estimate can be wrong, so each store also refuses copies once it has no room.
 
 mod growth;
@@ -43,8 +46,8 @@ use growth::{BucketClass, PartitionSizes};
 
 /// The approximate space that a key takes in addition to its value.
 const KEY_BYTES: u64 = 64;
-/// The relative size of buckets for which no data was counted. It is above 0, so that such buckets share the data on
-/// the disks evenly.
+/// The weight with which each N starts in `weights`. It is above 0, so that the data on the disks is divided evenly
+/// among the values of N if the count finds no data.
 const EMPTY_WEIGHT: f64 = 1e-6;
 /// How long the periodic checks reuse a count of the buckets' sizes. They need only the proportions.
 const COUNT_REUSED_FOR: Duration = Duration::from_secs(300);
@@ -92,7 +95,7 @@ impl ProposedMove {
     }
 }
 
-/// How old the count of the buckets' sizes may be.
+/// How old the count of the buckets' sizes may be. Parameters of this type are named `count`, but are not numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CountFreshness {
     /// The buckets are counted now. An operator's command needs this, because a bucket may just have been filled with
@@ -160,7 +163,7 @@ impl Forecaster {
         Arc::new(Self { parts, last_count: Mutex::default(), outlook: Mutex::default() })
     }
 
-    /// Refuses a proposal whose data would not fit.
+    /// Refuses a proposal whose data would not fit. To get the figures instead, call `forecast`.
     pub(crate) async fn check(
         &self,
         view: &Arc<View>,
@@ -192,7 +195,7 @@ impl Forecaster {
         for (node, disk) in self.disks(view).await {
             let Some(room_bytes) = disk.room_bytes else { continue };
 
-            // The room is negative on a disk that is beyond the limit for copies.
+            // The room is negative if the disk is so full that it already uses the space reserved for clients' writes.
             let room_bytes = u64::try_from(room_bytes).unwrap_or(0);
             let needed_bytes = (bytes as f64 * share_of(view, node, n)) as u64;
             if needed_bytes > room_bytes {
@@ -223,6 +226,7 @@ impl Forecaster {
         count: CountFreshness,
     ) -> Forecast {
         let weights = self.weights(view, &proposal, count).await;
+        // The changes of members that were requested at this node earlier, and that the voters have yet to decide.
         let requested = self.parts.membership.requested_changes().await;
         let view = view.clone();
 
@@ -262,10 +266,16 @@ impl Forecaster {
         disks
     }
 
-    /// The relative size of each class of buckets.
+    /// The relative size of each class of buckets. The disks report only their totals, which these weights divide up.
     ///
-    /// A `BucketClass` stands for the buckets that agree in three values of N: the one with which their data is stored
-    /// now (`held`), the one in the catalogue (`requested`), and the one with the proposal (`proposed`).
+    /// A `BucketClass` stands for the buckets that agree in three values of N:
+    ///
+    /// - `held`: the N with which their data is stored now.
+    /// - `requested`: the N in the catalogue. It differs from `held` until an earlier resize has finished.
+    /// - `proposed`: the N that they would have with the proposal.
+    ///
+    /// Say all buckets have N=3, and the proposal gives N=5 to `logs`, which has 1 GiB of 10. The class (3, 3, 5) then
+    /// weighs 1 GiB, and the class (3, 3, 3) weighs 9 GiB.
     async fn weights(&self, view: &View, proposal: &ProposedMove, count: CountFreshness) -> BTreeMap<BucketClass, f64> {
         let buckets = &self.parts.buckets;
         // Every N with which some bucket's data is stored now.
@@ -282,7 +292,7 @@ impl Forecaster {
 
         for (name, bytes) in self.bucket_bytes(count).await.iter() {
             let bucket = buckets.get(name);
-            // The bucket's N in the topology, which starts from its `first_n` and follows each resize.
+            // `first_n` is the N with which the bucket was created. `replication` applies any resize since then.
             let held = view.replication(name, bucket.first_n());
             let class = BucketClass { held, requested: bucket.n, proposed: proposal.n_of(name, &bucket) };
             *weights.entry(class).or_default() += *bytes as f64;
@@ -330,6 +340,7 @@ fn compare(sizes: &PartitionSizes<'_>, requested: Vec<Change>, proposed: Vec<Cha
     let without_proposal = sizes.growth(&requested, |class| class.requested);
 
     let mut changes = requested;
+    // A proposed change replaces an earlier request that it makes obsolete.
     changes.retain(|earlier| !proposed.iter().any(|change| change.supersedes(earlier)));
     changes.extend(proposed);
     let with_proposal = sizes.growth(&changes, |class| class.proposed);

@@ -9,13 +9,12 @@
 //! ```
 //!
 //! Each entry of the index has the position of a block, and a key that is greater than all keys in that block. So the
-//! first entry whose key is greater than the wanted key leads to it. A footer at the end of the file locates the top of
+//! first entry whose key is greater than the wanted key leads to it. With the entries `c`, `m` and `t`, the key `fig`
+//! can only be in the block of `m`. A footer, which takes up the last few bytes of the table's file, locates the top of
 //! the index and the Bloom filter. `docs/internals/formats.md` describes the bytes.
 //!
 //! If a block is damaged, the read fails, and reports the keys that the block may have held to the engine's list of
 //! damage. The other blocks stay readable.
-//!
-//! A block's offset and length in the file are its *place* (`BlockHandle`).
 
 mod block;
 mod descending;
@@ -263,7 +262,8 @@ impl Table {
         *self.info.first <= *last && *first <= *self.info.last
     }
 
-    /// Returns the row of the key in this table. `hash` must be the hash of the key.
+    /// Returns the row of the key in this table, which may mark the key as removed. `hash` must be the hash of the key.
+    /// `mode` says whether the read may wait for the disk, or must fail if a block is not cached.
     pub(super) fn get(&self, key: &[u8], hash: KeyHash, mode: IoMode) -> Result<Option<Row>, ReadError> {
         if !self.spans(key) {
             return Ok(None);
@@ -275,6 +275,8 @@ impl Table {
         }
 
         // `upper_bound` finds the first entry whose key is greater, and `lower_bound` the first that is not less.
+        // The index always has a greater entry, because the table spans the key. An entry's `place` is the offset and
+        // length of its block.
         let part_number = top.upper_bound(key);
         let part = self.index_part(top, part_number, mode)?;
 
@@ -312,7 +314,7 @@ impl Table {
         Ok(part)
     }
 
-    /// Reads and verifies a block. If it is damaged, `bounds` is called to find out which keys to report.
+    /// Reads and verifies the block at `place` in the file. If it is damaged, `bounds` gives the keys to report.
     fn read_block(
         &self,
         place: BlockHandle,
@@ -329,7 +331,7 @@ impl Table {
                 Block::open(&stored, self.info.id, place)
             }
             Err(ReadError::Damaged(_)) => None,
-            // An I/O error counts as damage once it has lasted for minutes.
+            // An I/O error counts as damage once it has lasted for minutes. `is_permanent` also records this failure.
             Err(ReadError::Disk(_)) if failed_reads.is_permanent(block_id) => None,
             Err(error) => return Err(error),
         };

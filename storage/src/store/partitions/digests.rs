@@ -7,7 +7,8 @@
 //! - A clean shutdown [`save`]s one record. Its label is the data directory's [`HighWaterMark`]: the engine's last
 //!   sequence number (`published`) and the highest counter of any dot. So [`load`] accepts the record only if nothing
 //!   has been written since.
-//! - [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
+//! - [`flushed_trees`](super::flushed_trees) appends a record with each flush, for a start after a crash. Its first
+//!   record has whole trees. Each later one has the changed leaves, and the previous record's checksum in its label.
 //!
 //! Each tree is saved with its *counters*: the highest dot counter of each storage instance in the partition. Only a
 //! *ready* tree is saved, which is one that covers all rows of its partition.
@@ -24,9 +25,9 @@ use crate::store::directory::high_water_mark::HighWaterMark;
 use crate::store::directory::{disk_space, files};
 use crate::versions::ActorId;
 
-/// The first bytes of a record, which end with the format number. Format 3 adds the counters of deleted registers.
-/// Earlier releases would mistake them for the counters of a storage instance, so the number makes them reject the
-/// record.
+/// The first bytes of a record, which end with the format number. Since format 3, a tree can have one more counter,
+/// under the id 0, which stands for its deleted linearizable keys. Earlier releases would mistake that for a storage
+/// instance, so the number makes them reject the record.
 const MAGIC: &[u8; 8] = b"RONDODG3";
 /// The magic, the two numbers of the label, the number of partitions, and the number of leaves per tree.
 const HEADER_BYTES: usize = 8 + 8 + 8 + 4 + 4;
@@ -46,7 +47,15 @@ const NONZERO_LEAVES: u8 = 4;
 /// Records may take at most the free space divided by this.
 const FREE_SPACE_DIVISOR: u64 = 4;
 
-/// Which leaves a record contains.
+/// Which leaves the caller of `encode` wants in a record. Each tree then gets its own form:
+///
+/// | wanted    | used for                  | form of a tree                                            |
+/// |-----------|---------------------------|-----------------------------------------------------------|
+/// | `All`     | a clean shutdown          | `ALL_LEAVES`                                              |
+/// | `Nonzero` | the first flush of a file | `NONZERO_LEAVES`                                          |
+/// | `Changed` | each later flush          | `CHANGED_LEAVES`, or `NONZERO_LEAVES` if they are unknown |
+///
+/// In all three, a whole tree whose leaves are all zero is `ZEROS`, and a tree that is not ready is `NO_TREE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SavedLeaves {
     /// Every leaf. Release 0.2 can read only such records.
@@ -61,6 +70,7 @@ pub(super) enum SavedLeaves {
 pub(in crate::store) fn save(path: &Path, trees: &Trees, mark: HighWaterMark) -> Result<(), DirectoryError> {
     let (record, _) = encode(trees, [mark.published, mark.counter], SavedLeaves::All);
     check_room(path, &record)?;
+    // Unlike `files::replace`, this does not use the space that is reserved for a full disk.
     files::replace_with_room(path, &record)
 }
 
@@ -87,6 +97,8 @@ pub(in crate::store) fn load(path: &Path, partitions: PartitionCount, mark: High
 }
 
 /// Returns a record with this label, and its checksum.
+///
+/// Exporting a tree also resets its list of changed leaves, so the next `Changed` record builds on this one.
 pub(super) fn encode(trees: &Trees, label: [u64; 2], leaves: SavedLeaves) -> (Vec<u8>, u64) {
     let mut record = header(trees, label);
 

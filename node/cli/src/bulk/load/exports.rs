@@ -1,7 +1,13 @@
 //! Recognises the JSON exports of other stores for `rondo load`, and converts the records of etcd and Consul.
 //!
-//! etcd and DynamoDB wrap each page of records in an *envelope*, such as `{"kvs":[…],"count":2}`. Consul writes a bare
-//! array. `dynamodb.rs` converts DynamoDB's items.
+//! ```text
+//! etcd       {"header":{…},"kvs":[{"key":"YQ==","value":"MQ==","mod_revision":7}],"count":1}
+//! Consul     [{"key":"a","flags":0,"value":"MQ=="}]
+//! DynamoDB   {"Items":[{"id":{"S":"a"}}],"Count":1}     or one {"Item":{…}} on each line
+//! ```
+//!
+//! The first two lines both stand for the key `a` with the value `1`. The outer object in which etcd and DynamoDB wrap
+//! a page of records is called an *envelope*. `dynamodb.rs` converts DynamoDB's items.
 //!
 //! `Fields` is a JSON object whose names are compared in any letter case. Its `allow_only` fails if the object has a
 //! field outside the given list.
@@ -37,6 +43,8 @@ pub(super) struct Page {
 }
 
 /// Returns the store whose envelope begins with `start`, which is the text of an object up to and including a `[`.
+///
+/// An example is `{"header":{…},"kvs":[`. The rest is not read yet, because an envelope's records are streamed.
 pub(super) fn recognise_envelope(start: &[u8]) -> Option<Format> {
     let start = std::str::from_utf8(start).ok()?;
 
@@ -56,7 +64,7 @@ pub(super) fn recognise_envelope(start: &[u8]) -> Option<Format> {
     Some(format)
 }
 
-/// Returns the store that has exported an object, judging by its fields.
+/// Returns the store that has exported a record or an empty page, judging by its fields. `None` for a plain record.
 pub(super) fn recognise(fields: &Fields<'_>, position: PiecePosition) -> Option<Format> {
     let has_only = |known: &[&str]| fields.allow_only(known).is_ok();
 
@@ -72,10 +80,12 @@ pub(super) fn recognise(fields: &Fields<'_>, position: PiecePosition) -> Option<
         return Some(Format::Etcd);
     }
 
+    // A Consul export is a bare array. `InArray` means an array that is not inside an envelope.
     if position == PiecePosition::InArray && fields.has("flags") && fields.has("key") && has_only(&CONSUL_FIELDS) {
         return Some(Format::Consul);
     }
 
+    // An item in a wrapper such as `{"Item":{…}}` or `{"PutRequest":{"Item":{…}}}`.
     if dynamodb::wrapped_item(fields).is_some() {
         return Some(Format::Dynamodb);
     }
@@ -83,12 +93,13 @@ pub(super) fn recognise(fields: &Fields<'_>, position: PiecePosition) -> Option<
     None
 }
 
-/// Whether `consul kv import` would accept a plain record, and decode its value as base64.
+/// Whether a record that is read as plain JSON could also be from Consul: it has only Consul's fields, and its value is
+/// valid base64. `recognise` misses such a record if it lacks `flags`, so the caller shows the user a note.
 pub(super) fn may_be_consul(fields: &Fields<'_>) -> bool {
     fields.allow_only(&CONSUL_FIELDS).is_ok() && decode_base64(fields, "value", "Consul").is_ok()
 }
 
-/// Reads an envelope of etcd or DynamoDB.
+/// Reads an envelope of etcd or DynamoDB. The caller uses the result to detect an export that is cut short.
 pub(super) fn page(envelope: &Fields<'_>) -> Result<Page, String> {
     let known = if envelope.has("Items") { &DYNAMODB_ENVELOPE_FIELDS[..] } else { &ETCD_ENVELOPE_FIELDS[..] };
     envelope.allow_only(known).map_err(|why| format!("not an export: {why}; --format json reads plain objects"))?;

@@ -1,11 +1,15 @@
 //! Renders the result of one operation of a batch or a transaction as a JSON object.
 //!
-//! The object holds what a single request would get in its status, headers and body. It begins with `status`, `bucket`
-//! and `key`. [`succeeded`] continues it from a [`Reply`], and [`failed`] from a [`Problem`]. The JSON is appended to a
-//! buffer member by member.
+//! The object holds what a single request would get in its status, headers and body. [`succeeded`] builds it from a
+//! [`Reply`], the result of a request on one key, and [`failed`] from a [`Problem`], an error response:
 //!
-//! `push(out, name, value)` appends one member, `"name":value`. A `Problem` is an error response, and a `Reply` is what
-//! a successful request on one key has found or done.
+//! ```text
+//! {"status":200,"bucket":"b","key":"k","etag":"…","context":"…","content_type":"application/json","value":1}
+//! {"status":409,"bucket":"b","key":"k","etag":"…","context":"…","siblings":[…],"error":{"title":"…",…}}
+//! ```
+//!
+//! The JSON is appended to a buffer member by member. The function `push(out, name, value)` appends `"name":value`,
+//! without a comma.
 
 use bytes::Bytes;
 use http::header::ETAG;
@@ -101,7 +105,7 @@ pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8
             push_text(&mut out, "content_type", Some(&content_type));
             push_description(&mut out, &metadata, reply.conflicts);
 
-            // A large value is encoded on another thread.
+            // `aside` runs the encoding on another thread if the value is large, and otherwise here.
             out.push(b',');
             out = aside(value.len(), move || {
                 push_value(&mut out, &value, &content_type);
@@ -109,13 +113,15 @@ pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8
             })
             .await;
         }
+        // The result of an increment.
         Payload::Sum(sum) => {
             push_text(&mut out, "content_type", Some(JSON));
             push_expiry(&mut out, reply.expires_us);
             out.push(b',');
             push(&mut out, "value", &sum);
         }
-        // A line cannot ask for a list of versions. If the key has siblings, the line gets them with a 409 instead.
+        // `Unchanged` is a 304, which has no value. `List` is a list of versions, for which a line cannot ask: if the
+        // key has siblings, the line gets them with a 409 instead.
         Payload::Nothing | Payload::Unchanged(_) | Payload::List(..) => {}
     }
 
@@ -154,7 +160,10 @@ pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &s
     let (status, ..) = problem.kind().parts();
     let mut out = open_result(status, name);
 
-    // What a single request would get in headers. The tail of a 409 has the context already, but not the ETag.
+    // The ETag and the context, which a single request would get in headers, must not appear twice:
+    // - A problem without a tail, such as a 404, has them only in its headers, so both are copied.
+    // - The tail of the 409 for siblings has the context but not the ETag, so only the ETag is copied.
+    // - Any other tail, such as that of a 412, already has whichever of the two the headers have.
     let has_tail = !problem.tail().is_empty();
     if !has_tail || problem.kind() == Kind::Siblings {
         push_text(&mut out, "etag", problem.header_text(&ETAG).map(unquoted));
