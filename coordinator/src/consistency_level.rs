@@ -11,8 +11,8 @@ use rondo_ring::ReplicationFactor;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A further word that a client may send. It means at least a majority, and enough for R + W > N. It is not a level of
-/// this file, because the node that the client asks resolves it first (`RequestedLevel::Strong`).
+/// A further word that a client may send: at least a majority, and enough for R + W > N. The node that receives the
+/// request turns it into a level, so it has no variant here. This file only lists it among the allowed values.
 pub(crate) const STRONG: &str = "strong";
 
 /// In the one-byte code of a level, this bit marks a word. The other bits are then its position in
@@ -88,15 +88,23 @@ impl ConsistencyLevel {
         }
     }
 
-    /// Returns true if the level counts the replicas by their sites.
+    /// Returns true if the level counts the replicas by their sites (regions, or zones if there are no regions).
     pub fn is_regional(self) -> bool {
         matches!(self, Self::LocalQuorum | Self::EachQuorum)
     }
 
     /// Raises this R to at least a majority, for a read that must see the writes made with `w`.
+    ///
+    /// | this R | result |
+    /// |---|---|
+    /// | more than a majority of N | unchanged |
+    /// | exactly a majority of N | `quorum` |
+    /// | less, or regional | `local-quorum` if `w` is regional, and otherwise `quorum` |
+    ///
+    /// The *regional* levels are `local-quorum` and `each-quorum`.
     #[must_use]
     pub fn at_least_quorum(self, n: ReplicationFactor, w: Self) -> Self {
-        // A regional level (`local-quorum` or `each-quorum`) has no count, and `None` compares as less than any number.
+        // The count of a regional level is `None`, which compares as less than any number.
         match self.count(n).cmp(&Self::Quorum.count(n)) {
             Ordering::Greater => self,
             // A majority of the client's site is enough to overlap regional writes.
@@ -108,9 +116,16 @@ impl ConsistencyLevel {
     /// Returns the level to use while a bucket is resized to `n`, when a key's old and new sets of replicas differ in
     /// size.
     ///
-    /// A fixed number is turned into `quorum` or `all`, which adapt to each set. If R + W > `n`, the resulting read and
-    /// write quorums overlap in a set of any size. For example, with `n` = 3, R=2 and W=2 both become `quorum`. R=1
-    /// stays 1, and W=3 becomes `all`.
+    /// A fixed number is not safe then: R=2 and W=2 overlap among 3 replicas, but not among 5. So it is turned into a
+    /// word, which adapts to each set:
+    ///
+    /// | number | result | with `n` = 3 | with `n` = 4 |
+    /// |---|---|---|---|
+    /// | above a majority of `n` | `all` | 3 | 4 |
+    /// | from half of `n` to a majority | `quorum` | 2 | 2 and 3 |
+    /// | below half of `n` | unchanged | 1 | 1 |
+    ///
+    /// If R + W > `n`, either both become at least `quorum` or one becomes `all`. So they overlap in a set of any size.
     #[must_use]
     pub fn for_any_n(self, n: ReplicationFactor) -> Self {
         let count = match self {
@@ -129,8 +144,8 @@ impl ConsistencyLevel {
             return Self::Quorum;
         }
 
-        // A count below half can stay. To reach R + W > `n`, the other level must exceed a majority, so it becomes
-        // `all`.
+        // A count below half can stay. If this is R and R + W > `n`, then W exceeds a majority and becomes `all`, which
+        // overlaps any read. The same holds with R and W exchanged.
         self
     }
 

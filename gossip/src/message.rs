@@ -6,11 +6,16 @@
 //!
 //! 1. A format byte, which makes older releases refuse a message that they would misread.
 //! 2. The message, encoded with postcard.
-//! 3. A *trailer*, which release 0.1.0 ignores. It has the message's cluster versions, one byte each, and then the
-//!    parts of its topology that later releases added, such as the former members and the replica slots (`versions`).
+//! 3. A *trailer*, with the fields that were added after release 0.1.0: cluster versions, and the newer parts of a
+//!    topology. Postcard cannot skip unknown fields, but ignores bytes after the message. So such fields are left out
+//!    of part 2, and `versions` encodes them here. Most messages have none, and their trailer is empty.
+//!
+//! Each request's variant names its response. For example, a new cluster forms by `Introduce`, `Propose` and `Commit`,
+//! and its members then keep sending each other an `Exchange`.
 //!
 //! A member's *record* (`NodeInfo`) has its address and other details, and the *member table* holds all records. An
 //! *update* is a new record, or a claim that a member is unreachable. To *probe* a node is to test whether it responds.
+//! The *registry* holds bucket properties and access tokens until cluster version 7, when the catalogue replaces it.
 
 pub(crate) mod bootstrap;
 pub(crate) mod upgrade;
@@ -30,10 +35,11 @@ use upgrade::{ReadinessRequest, UpgradeReadiness};
 
 /// First byte of a message that every release may read.
 const FORMAT: u8 = 8;
-/// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster
-/// version.
+/// First byte of a message whose trailer must not be ignored. Release 0.1.0 refuses it, and so cannot store a topology
+/// or a proposal without its cluster version.
 const FORMAT_VERSIONED: u8 = 9;
-/// First byte of a request that release 0.2.0 must refuse too, because it would take the region for a part of the zone.
+/// First byte of a `Join` from a node with a region. Release 0.2.0 must refuse it too: the region travels in the
+/// record's `zone`, and that release would take it for a part of the zone's name.
 const FORMAT_REGION: u8 = 10;
 
 /// One side of a gossip exchange: a heartbeat with recent updates. The request and the response each carry one.
@@ -51,7 +57,7 @@ pub struct Exchange {
     pub members: u64,
     /// The epoch of the sender's catalogue. While the sender has no catalogue, the hash of its registry.
     pub registry: u64,
-    /// Identifies the topology that the sender uses, so that the receiver notices if it has missed one.
+    /// Identifies the version of the topology that the sender uses, so that the receiver notices if it has missed one.
     pub topology: Position,
     /// Updates about members.
     pub updates: Vec<Update>,
@@ -135,7 +141,8 @@ pub enum Message {
     /// The request was carried out.
     Ok,
     /// An empty node asks to become a member (G10), and names the highest cluster version that it supports. The
-    /// response is `Declined` until the voters have made it a member, and then `Admitted`.
+    /// response is `Declined` until the voters have made it a member, and then `Admitted`. Serde skips the version,
+    /// because it travels in the trailer.
     Join(Box<NodeInfo>, #[serde(skip)] ClusterVersion),
     /// The receiver has become a member.
     Admitted(Box<Admission>),
@@ -168,7 +175,7 @@ pub enum Message {
     },
 }
 
-/// A request that a state machine asks its driver to send.
+/// A request with its destination. This crate does no I/O, so it returns these for its caller to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// The address, host:port.
@@ -194,8 +201,8 @@ impl Message {
     /// Encodes the message for the wire.
     pub fn encode(&self) -> Vec<u8> {
         let trailer = self.trailer();
-        // Use the oldest format byte that is safe. `is_for_every_release` is true for the messages with which a node
-        // finds its cluster, whose trailer may be ignored.
+        // Use the oldest format byte that is safe. `is_for_every_release` is true for `Introduce`, `Formed` and `Join`.
+        // A node needs these to find its cluster, so release 0.1.0 may read them and ignore their trailer.
         let format = if self.joins_a_region() {
             FORMAT_REGION
         } else if trailer.is_empty() || self.is_for_every_release() {

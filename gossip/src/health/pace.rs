@@ -5,7 +5,10 @@
 //! limits grow, and no node is blamed (docs/internals/health.md#slow-nodes).
 //!
 //! [`RecentTimes`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three
-//! seconds.
+//! seconds. A *sample* is how long one piece of work took.
+//!
+//! `Duration` has two uses here. `now` and `ended_at` are instants on this process's monotonic clock. `took` and the
+//! paces are lengths of time.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_millis(200);
 /// For how many periods a sample counts.
 const PERIODS: usize = 16;
-/// A time is sustained if it recurs in this many periods in a row.
+/// How many periods in a row `RecentTimes::sustained` looks at.
 const SUSTAINED_PERIODS: u64 = 3;
 
 /// The recent times that one node took for one kind of work.
@@ -49,13 +52,21 @@ impl RecentTimes {
         *slowest = PeriodSample { period, took }.max(*slowest);
     }
 
-    /// The pace at `now`, or `None` without a recent sample. It is the longest of:
+    /// The pace at `now`, or `None` if the last 16 periods have no sample. It is the longest of:
     ///
     /// - the latest sample,
-    /// - the samples of this period and the previous one,
-    /// - the longest time that was reached in two of the recent periods.
+    /// - the slowest sample of the current period and of the previous one,
+    /// - the slowest sample of the *second* slowest of the 16 periods.
     ///
-    /// So a single stall is soon forgotten, but a node that is short of CPU stays slow between its stalls.
+    /// So a single stall is soon forgotten, but a node that is short of CPU stays slow between its stalls. For example:
+    ///
+    /// ```text
+    /// slowest sample of each period, in ms     pace
+    /// (the current period is last)
+    ///   5    5    5    5  300    5             300   the stall was in the previous period
+    ///   5  300    5    5    5    5               5   one older stall is ignored
+    ///   5  300    5  200    5    5             200   of two older stalls, the shorter one counts
+    /// ```
     pub fn at(&self, now: Duration) -> Option<Duration> {
         let current = period_of(now);
         let is_recent = |period: u64| period + PERIODS as u64 > current;
@@ -65,7 +76,7 @@ impl RecentTimes {
             return None;
         }
 
-        // The second longest time is the longest that two periods have reached.
+        // Find the second slowest period. Slots that still hold an older period count as zero.
         let mut times = self.slowest.map(|sample| if is_recent(sample.period) { sample.took } else { Duration::ZERO });
         times.sort_unstable();
         let recurring = times[PERIODS - 2];
@@ -80,8 +91,8 @@ impl RecentTimes {
         Some(pace)
     }
 
-    /// The longest time that was reached in each of the last three periods: 40 ms if their slowest samples took 90, 40
-    /// and 70 ms. `None` if one of them has no sample.
+    /// The delay that was reached in every one of the last three periods, including the current one: 40 ms if their
+    /// slowest samples took 90, 40 and 70 ms. `None` if one of them has no sample.
     pub fn sustained(&self, now: Duration) -> Option<Duration> {
         let current = period_of(now);
 

@@ -5,18 +5,26 @@
 //! are in [`Keyspace::Names`], before the *names* (the rows by which listings find keys), and are written in the same
 //! batch as the key's row.
 //!
-//! Each index also has a row with its [`Progress`]. That row, not the catalogue, decides whether writes update the
-//! entries. Otherwise a query could be served from an index that lacks entries, which X5 forbids:
+//! An index goes through these *phases*. Damage to objects or entries, or dropping the index, sends it back to the
+//! first.
+//!
+//! | phase | background work | writes update the entries | serves queries |
+//! |---|---|---|---|
+//! | `Clearing` | removes the entries of an earlier build | no | no |
+//! | `Counting` | counts the keys, to report a percentage | no | no |
+//! | `Named`, `Unnamed` | adds the entries of existing keys | yes | no |
+//! | `Ready` | none | yes | yes |
+//!
+//! The phase is stored in a row with the index's [`Progress`]. That row, not the catalogue, decides whether writes
+//! update the entries. Otherwise a query could be served from an index that lacks entries, which X5 forbids:
 //!
 //! 1. A node restarts, and does not know the catalogue yet.
 //! 2. It stores writes without updating the index.
 //! 3. It learns the catalogue, and takes the index for complete.
 //!
-//! `entries` computes what a write changes, `upkeep` builds and removes indexes, and `departures` remembers the entries
-//! that recent writes have replaced, for running queries.
-//!
-//! An index goes through *phases*, from `Clearing`, which removes the entries of an earlier build, to `Ready`, in which
-//! it serves queries. Damage to objects or entries sends it back to `Clearing`.
+//! `LocalIndexes` holds this state in memory, and `Indexes` is the store's public handle to it. `entries` computes what
+//! a write changes, `upkeep` does the background work, and `departures` remembers the entries that recent writes have
+//! replaced, for running queries.
 
 mod departures;
 mod entries;
@@ -63,13 +71,15 @@ struct IndexTable {
     wanted: Option<BTreeSet<IndexId>>,
     /// The indexes that are on this disk, in any phase, or are about to be built.
     held: BTreeMap<IndexId, Progress>,
-    /// Whether the progress rows were damaged at the start, so that `held` may lack some indexes.
+    /// Rare: the progress rows were damaged when the store opened, so `held` may lack some indexes. `upkeep` reads the
+    /// rows again when the damage is gone.
     is_incomplete: bool,
-    /// How often an index has stopped being ready.
+    /// How often an index has stopped being ready. All indexes share this counter.
     resets: u64,
 }
 
-/// Proof that an index was ready at some moment. If two proofs are equal, it was also ready all the time in between.
+/// Proof that an index was ready at some moment. If two proofs are equal, no index was reset between them, so this one
+/// was ready all the time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReadyProof {
     resets: u64,
@@ -112,13 +122,16 @@ impl LocalIndexes {
         }
     }
 
-    /// Whether the engine may drop the damaged rows. Each index must first be back in `Clearing` on disk, because
-    /// afterwards nothing would show that it lacks entries.
+    /// Whether the engine may *give up* a range of unreadable rows: drop them, and forget that they were damaged.
+    ///
+    /// If the range concerns indexes, all of them must first be back in `Clearing` on disk. Otherwise, after a crash,
+    /// an index could be `Ready` and lack entries, and nothing would show that.
     pub(super) fn is_ready_to_give_up(&self, damage: &Damage) -> bool {
         !concerns_indexes(damage) || self.table.lock().held.values().all(|progress| progress.phase == Phase::Clearing)
     }
 
-    /// Puts the progress that was written for an index into effect. `None` means that the index was removed.
+    /// Updates the state in memory after `upkeep` has written an index's progress row. `None` means that it has deleted
+    /// the row, as the last step of removing the index.
     fn install(&self, id: &IndexId, progress: Option<Progress>) {
         let mut table = self.table.lock();
         let is_wanted = table.wanted.as_ref().is_some_and(|wanted| wanted.contains(id));
@@ -126,7 +139,7 @@ impl LocalIndexes {
 
         let previous = match progress {
             Some(progress) => table.held.insert(id.clone(), progress),
-            // The index was defined again while it was being removed, so its build begins.
+            // Rare: the index was defined again while it was being removed. It starts over from `Clearing`.
             None if is_wanted => table.held.insert(id.clone(), Progress::default()),
             None => table.held.remove(id),
         };
@@ -175,8 +188,8 @@ impl LocalIndexes {
 
     /// Whether the cluster version allows *lean* indexes, which differ in two ways:
     ///
-    /// - If an array gives a key several entries, each says where its [neighbours](crate::index::Neighbours) are. An
-    ///   earlier release would not keep the neighbours up to date.
+    /// - If an array gives a key several entries, each names its [neighbours](crate::index::Neighbours), the key's
+    ///   previous and next entry, so that a query can return the key once. An earlier release would not update them.
     /// - An expired document loses its entries when it is removed from listings. An earlier release would not add them
     ///   again if the document is renewed.
     pub(super) fn are_lean(&self) -> bool {
@@ -191,7 +204,8 @@ fn concerns_indexes(damage: &Damage) -> bool {
         return true;
     }
 
-    // The entries themselves may be lost.
+    // The entries themselves may be lost, if the damaged range overlaps the rows that begin with `FIRST_BYTE`. A range
+    // without `last` has no upper end.
     let begins_before_end = *damage.first < [FIRST_BYTE + 1][..];
     let ends_after_start = damage.last.as_ref().is_none_or(|last| **last >= [FIRST_BYTE][..]);
     damage.keyspace == Keyspace::Names && begins_before_end && ends_after_start
@@ -202,6 +216,7 @@ impl Indexes<'_> {
     /// those that are not in the set.
     pub fn follow(&self, wanted: BTreeSet<IndexId>) {
         let mut table = self.core.indexes.table.lock();
+        // A new index begins in `Clearing`, the default progress.
         for id in &wanted {
             table.held.entry(id.clone()).or_default();
         }

@@ -3,9 +3,22 @@
 //! Queries and pages each have three kinds. The encoder picks the simplest kind that can express the message, so
 //! earlier releases can read everything that uses no newer feature. docs/internals/peers.md has the byte tables.
 //!
-//! A *search* is a listing of a secondary index. In place of keys it lists *positions*: the indexed values, followed by
-//! the key. A write can move a key to another position during a search. So a search can *look back*: it asks the
-//! replica to name the positions in the page's range from which keys have recently *departed*.
+//! ```text
+//! query       PLAIN_QUERY                 common
+//!             SELECTING_QUERY             common  options
+//!             SEARCHING_QUERY  search     common  options
+//!   common    bucket, prefix, after, partitions, keys, rows_max
+//!   options   delimiter, flags, end, [look_back]
+//!
+//! page        PLAIN_PAGE                  common
+//!             SKIPPING_PAGE    skips      common
+//!             SEARCHED_PAGE    state      common  [departed]
+//!   common    through, untrusted, rows
+//! ```
+//!
+//! A *search* is a listing of a secondary index. Where other listings have a key, it has a *position*: the indexed
+//! values by which the results are sorted, followed by the key. So every decoder of a key that may be a position allows
+//! `Search::POSITION_BYTES_MAX` bytes.
 //!
 //! `put_x` appends an `x` to the output, and `take_x` removes one from the front of the input.
 
@@ -35,10 +48,14 @@ pub(super) const SEARCHING_QUERY: u8 = 9;
 // The flags in a query's options. All but the first need cluster version 9.
 
 const DESCENDING: u8 = 1;
+/// Small rows come with their values.
 const WITH_VALUES: u8 = 2;
+/// The replica returns only the digest of the page.
 const WANTS_DIGEST: u8 = 4;
+/// The node lists the hints that it keeps for other nodes, instead of its own rows.
 const WANTS_HINTS: u8 = 8;
-/// The query ends with the time for which the search looks back. Needs cluster version 11.
+/// The query ends with a duration, `look_back`. The page is to name the keys that have departed from its range within
+/// that time (see `WITH_DEPARTED`). Needs cluster version 11.
 const LOOKS_BACK: u8 = 16;
 
 /// A page that leaves out no key.
@@ -54,10 +71,14 @@ pub(super) const SEARCHED_PAGE: u8 = 32;
 const READY: u8 = 100;
 /// The index is ready, but omits keys that exceed a limit.
 const READY_WITH_SKIPPED: u8 = 101;
-/// A flag that is added to the state if the page ends with departed keys. Needs cluster version 11.
+/// A flag that is added to the state if the page ends with *departed* keys. Needs cluster version 11.
+///
+/// Say a search by ascending score has read up to 50, and Ann's score then falls from 80 to 20. No page has her row. So
+/// the page that covers 80 names her old position as departed, and the coordinator looks her up.
 const WITH_DEPARTED: u8 = 128;
 
-// The byte after the key of a row says what else the row has.
+// The byte after the key of a row says what else the row has. The *envelope* is the encoded object, and the *summary*
+// is the object without its values. A row whose object is damaged on the replica has neither.
 
 const ROW_DAMAGED: u8 = 0;
 const ROW_WITH_SUMMARY: u8 = 1;
@@ -88,6 +109,7 @@ fn search_bytes(search: &Search) -> usize {
 /// Writes a query, including its kind.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     let ListRange { bucket, selection, after, partitions, keys } = &query.range;
+    // A plain selection has only a prefix, and so no search. `ReplyContent::Object` asks for an ordinary page.
     let is_plain = selection.is_plain() && query.want == ReplyContent::Object;
 
     match &selection.search {
@@ -163,6 +185,7 @@ fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireErro
     let flags = take_u8(input)?;
     selection.with_values = flags & WITH_VALUES != 0;
     selection.order = if flags & DESCENDING != 0 { Order::Descending } else { Order::Ascending };
+    // Of the other bits, at most one `WANTS_…` flag may be set. Unknown flags are rejected here too.
     query.want = match flags & !(DESCENDING | WITH_VALUES | LOOKS_BACK) {
         0 => ReplyContent::Object,
         WANTS_DIGEST => ReplyContent::Digest,
@@ -181,8 +204,12 @@ fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireErro
 
 /// Writes a search.
 ///
-/// `terms` is the number of indexed values in a position. `fields.words()` is the definition of the index, as a list of
-/// texts. An index entry matches if it begins with one of the `stems`, and its position is in one of the `ranges`.
+/// Take an index on `/status` and `/price`, and a search for the status `open` and a price of 10 or more:
+///
+/// - `fields.words()` is the definition of the index, as a list of texts.
+/// - `stems` has the encoded values of the leading fields, with which an index entry must begin: here `open`.
+/// - `terms` is a count: how many fields remain for the position. Here it is 1, for the price.
+/// - `ranges` has the positions that match: here those from 10 on.
 fn put_search(out: &mut Vec<u8>, search: &Search) {
     out.push(search.terms);
     put_texts(out, &search.fields.words());
@@ -209,7 +236,8 @@ fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
         ranges.push((from, to));
     }
 
-    // `began_us` is not sent to replicas, and `look_back` comes with the query's options.
+    // `began_us`, the time of the first page, is not sent to replicas.
+    // `look_back` comes with the query's options.
     Ok(Search { fields, stems, terms, ranges, began_us: None, look_back: None })
 }
 
@@ -219,7 +247,7 @@ fn take_range_bound(input: &mut Bytes) -> Result<Vec<u8>, WireError> {
 
 /// Writes a page, including its kind.
 pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
-    // Only the page for a search has a flag with which to announce departed keys.
+    // `page.index`, the state of the index, is set only for a search. No other page can carry departed keys.
     let departed = if page.index.is_some() { page.departed.as_ref() } else { None };
 
     if let Some(index) = page.index {
@@ -232,7 +260,8 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
         put_texts(out, &page.skips);
     }
 
-    // The last key that the page covers, and the partitions in which the replica may lack writes or is damaged.
+    // `through` is the last key that the page covers, or `None` at the end of the listing. `untrusted` has the
+    // requested partitions that the page omits, for example because the replica may lack writes in them.
     put_optional_key(out, page.through.as_deref());
     put_partitions(out, &page.untrusted);
 
@@ -242,6 +271,7 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
     }
 
     if let Some(departed) = departed {
+        // `looked_back` says for how long a time these positions are complete. It may be less than the query asked for.
         put_texts(out, &departed.positions);
         put_duration(out, departed.looked_back);
     }

@@ -3,13 +3,20 @@
 //! The accept loop takes a [`ConnectionPermit`] for each new connection. Through its permit, the connection reports
 //! whether it is idle or busy, and learns when it has to close. Once `limits.connections` are open:
 //!
-//! 1. A new connection replaces the one that has been idle longest, so that idle clients do not lock out others.
-//! 2. If none is idle, it replaces a busy connection of a client that has far more connections than its own client
-//!    (see [`connection_share`](crate::admission::connection_share)).
+//! 1. A new connection *replaces* the one that has been idle longest, if that is at least a second. So idle clients do
+//!    not lock out others.
+//! 2. If there is none, it *displaces* a connection of a client that has far more connections than its own client, even
+//!    in the middle of a request (see [`connection_share`](crate::admission::connection_share)). A *client* is a source
+//!    address.
 //! 3. Otherwise it is refused.
 //!
-//! Finding idle connections takes a scan of all open ones. So scans are spaced out, and each collects several
-//! *candidates* for later new connections to replace.
+//! Say the limit is 100, and client A has 100 busy connections. A further connection from A is refused. One from B
+//! displaces A's newest connection.
+//!
+//! The chosen connection stops counting at once, and closes itself when `close_requested` returns.
+//!
+//! Finding idle connections takes a scan of all open ones. So scans are at least 10 ms apart, and each collects up to
+//! 64 *candidates* for later new connections to replace.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -40,8 +47,9 @@ pub(crate) struct ConnectionLimit {
 
 #[derive(Default)]
 struct OpenConnections {
-    /// The open connections, by number.
+    /// The connections that count towards the limit, by serial number.
     connections: HashMap<u64, Arc<ConnectionState>>,
+    /// The same connections, grouped by client.
     shares: ConnectionShares,
     /// The number of the newest connection.
     last_number: u64,
@@ -146,12 +154,15 @@ impl OpenConnections {
         Some(connection)
     }
 
-    /// Makes room for `client` if another client has far more connections. A *client* is here a source address.
+    /// Makes room for `client` if another client has far more connections. Returns `None` if no client has. It is
+    /// called after `replace_idle` has failed.
     fn make_room_from_larger_client(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
+        // The newest connection of the client with the most connections, provided that this client has more than twice
+        // as many as `client` would have, and more than an eighth of all.
         let displaced = self.shares.displaced_by(client, self.connections.len())?;
 
-        // The larger client's new connections may have used up the candidates, although the last scan found more idle
-        // connections. Scan again at once, rather than close a busy connection.
+        // Rare: idle connections exist, but `replace_idle` has not found them. A burst of new connections has used up
+        // the candidates, and the next scan is not due yet. Scan early, rather than close a busy connection.
         if self.has_more_idle {
             self.next_scan_us = now_us;
             if self.replace_idle(now_us) {
@@ -165,7 +176,8 @@ impl OpenConnections {
         Some(PermitSource::DisplacedBusy)
     }
 
-    /// Tells the connection that has been idle longest to close. Returns false if none is idle.
+    /// Tells a candidate to close, and scans for new candidates if none is left. Returns false if the scan finds none,
+    /// or is not due yet.
     fn replace_idle(&mut self, now_us: u64) -> bool {
         if self.close_idlest() {
             return true;
@@ -235,13 +247,13 @@ impl ConnectionPermit {
         loop {
             state.close_request.notified().await;
 
-            // A connection that was chosen as idle may have begun a request since. It then stays open.
+            // The usual case: the connection is displaced, or is still idle, and so it closes.
             if state.is_displaced.load(Ordering::Relaxed) || state.idle_since_us.load(Ordering::Relaxed) != BUSY {
                 return;
             }
 
-            // It was removed from the open connections when it was chosen. Add it back, so that it counts towards the
-            // limit and can be replaced later.
+            // Rare: it was chosen as idle, but has begun a request since, and stays open. It was removed from the open
+            // connections when it was chosen. Add it back, so that it counts again and can be replaced later.
             self.0.limit.state.lock().insert(self.0.number, state.clone());
         }
     }

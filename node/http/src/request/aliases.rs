@@ -7,11 +7,18 @@
 //! working. An alias is therefore translated only if the handler would accept the result. Otherwise it is a
 //! [`Mistake`]: the client gets a warning, and only a strict bucket refuses the request.
 //!
-//! `HeaderMeaning` says what kind of alias a header is:
+//! So an alias is translated, skipped without a warning, or a mistake. `HeaderMeaning` says what kind of alias it is:
 //!
-//! - `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and `Level` (a consistency level) can be translated.
-//! - `Standard` (`X-If-Match`), `Similar` (a name that only resembles an option, such as `Max-Age`), and S3's
-//!   `S3Metadata` and `CopySource` are never obeyed.
+//! | header | `HeaderMeaning` | result |
+//! |---|---|---|
+//! | `X-Rondo-W: 2` | `Prefixed` | `Rondo-W: 2` |
+//! | `Write-Quorum: majority` | `Quorum` | `Rondo-W: quorum` |
+//! | a consistency level | `Level` | `Rondo-R` on a read, `Rondo-W` on a write |
+//! | `Write-Quorum: 2` on a GET, or beside `Rondo-W` | `Quorum` | skipped: it could have no effect |
+//! | `Write-Quorum: many` | `Quorum` | a mistake: the value is invalid |
+//! | `Max-Age: 60` | `Similar` | never translated: the name only resembles an option |
+//! | `X-If-Match` | `Standard` | never translated |
+//! | `x-amz-meta-…`, `x-amz-copy-source` | `S3Metadata`, `CopySource` | never translated |
 
 mod names;
 
@@ -43,7 +50,8 @@ type Advice = String;
 struct Translation<'a> {
     state: &'a HttpState,
     parts: &'a Parts,
-    /// The result of looking the request up in the route table. It also finds the bucket and the key in the path.
+    /// The result of looking the request up in the route table. `bucket` and `rest` take the bucket and the key from
+    /// the path.
     found: RouteMatch,
     route: &'static Route,
     /// The canonical headers for the aliases that have been translated so far.
@@ -74,7 +82,7 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: RouteMatch)
     }
 }
 
-/// The aliases in a request that have a value. If two stand for the same option, the one that wins comes first.
+/// The aliases in a request that have a value, sorted by precedence: `Prefixed`, `Quorum`, `Level`, then the others.
 fn aliases_by_precedence(parts: &Parts) -> Vec<(HeaderMeaning<'_>, &HeaderName, &HeaderValue)> {
     let mut aliases = Vec::new();
     for (name, value) in &parts.headers {
@@ -90,6 +98,7 @@ fn aliases_by_precedence(parts: &Parts) -> Vec<(HeaderMeaning<'_>, &HeaderName, 
 }
 
 fn ignored_header(meaning: HeaderMeaning<'_>, name: &HeaderName, advice: Advice) -> Mistake {
+    // `title` spells `write-quorum` as `Write-Quorum`.
     let name = title(name).chars().take(NAME_BYTES_MAX).collect();
     match meaning {
         HeaderMeaning::S3Metadata(_) | HeaderMeaning::CopySource => Mistake::IgnoredS3Header { name, advice },
@@ -98,7 +107,8 @@ fn ignored_header(meaning: HeaderMeaning<'_>, name: &HeaderName, advice: Advice)
 }
 
 impl Translation<'_> {
-    /// Translates one alias, or skips it if that cannot mislead the client. Fails if the alias cannot be obeyed.
+    /// Translates one alias, and puts the result in `added`. Also returns `Ok` if the alias is skipped. An error means
+    /// that the alias is a mistake.
     fn add(&mut self, meaning: HeaderMeaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
         // These aliases have no `Rondo-…` header to be translated to.
         match meaning {
@@ -123,6 +133,7 @@ impl Translation<'_> {
         }
 
         let value = if matches!(option, "r" | "w") { translate_level(value) } else { value.clone() };
+        // Rare: an earlier alias has set the same option. Its value stays.
         if let Some(earlier) = self.added.get(&canonical) {
             if *earlier == value {
                 return Ok(());
@@ -164,14 +175,16 @@ impl Translation<'_> {
         }
     }
 
-    /// Checks that the handler reads this option from a header.
+    /// Checks that the handler reads this option from a header. The first arm that matches decides.
     fn check_route(&self, option: &str) -> Result<(), Advice> {
         use Handler::{
             addToObject, batch, deleteObject, getObject, patchObject, postObject, putObject, transaction, watchBucket,
         };
 
         match (option, self.route.handler) {
+            // `cluster`, `min-version` and `restoring` apply on every route.
             ("cluster" | "min-version" | "restoring", _) | ("timeout", transaction) => Ok(()),
+            // `Rondo-By` says who has asked for an administrative change, for the event history.
             ("by", _) if !self.route.is_of_data() => Ok(()),
             (_, batch | transaction) => Err("use the fields of each line, such as w, ttl and context".into()),
             (_, watchBucket) => Err("a watch accepts only query parameters".into()),
@@ -206,7 +219,8 @@ impl Translation<'_> {
 
     /// Whether the text is a valid context for the key in the request's path.
     fn is_context(&self, text: &str) -> bool {
-        // A context is sent as an authenticated token that is tied to its key. It is valid if it can be opened.
+        // Clients get a context as an authenticated string that is tied to its key. `tokens` verifies and decodes such
+        // strings, and has nothing to do with access tokens.
         let key = path::key(self.found.rest(self.parts.uri.path()));
         let tokens = self.state.service().tokens();
         match (key, tokens) {
@@ -223,10 +237,12 @@ impl Translation<'_> {
             // The limits are on all metadata together.
             headers.extend(self.parts.headers.clone());
             headers.extend(self.added.clone());
+            // The second argument is where to look for rare headers, which include `Rondo-Meta-…`.
             metadata(&headers, &headers)?;
             return Ok(());
         }
 
+        // The other options, such as `w` and `ttl`, are checked against the bucket's properties and the node's limits.
         let bucket_name = self.found.bucket(self.parts.uri.path());
         let bucket = bucket_name.map(|name| self.state.service().bucket(&name)).unwrap_or_default();
         RondoHeaders::read(&headers)?.request_options(&Query::default(), &bucket, self.state.limits())?;

@@ -3,6 +3,9 @@
 //! A body arrives in *pieces*, the data frames that hyper passes on. Three limits keep a client from holding the node's
 //! resources (Y3): the size of the body, the pause between two pieces, and a deadline for the whole upload.
 //!
+//! Say the longest pause is 10 s. The deadline is then 100 s after the start, and moves by 1 s for every 16 KiB that
+//! arrive. A client that sends a byte every 9 s never pauses too long, but is cut off after about 100 s.
+//!
 //! Some routes take no body. For those, `refuse` reads just enough to tell whether the client has sent one anyway.
 
 use std::future::poll_fn;
@@ -60,7 +63,11 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
     // `grow_to` raises the permit to this total, or returns a 429 if the node has no room for it.
     held.grow_to(announced.min(ANNOUNCED_MAX))?;
 
-    // `joined` stays empty until a second piece arrives. From then on it has all pieces, including the first.
+    // What has arrived so far:
+    //
+    // - no piece: `first` and `joined` are empty (`next_piece` never returns an empty piece);
+    // - one piece: it is in `first`, not copied;
+    // - several pieces: all are in `joined`, including a copy of `first`.
     let mut first = Bytes::new();
     let mut joined = BytesMut::new();
     let mut deadline = Instant::now() + limits.stall * PAUSES_MAX;
@@ -69,10 +76,12 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
         // Each piece extends the deadline by the time that it would take at the slowest allowed rate.
         deadline += Duration::from_micros(piece.len() as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
 
+        // `max` and not a sum, because `joined` is either empty or includes `first`.
         let received = first.len().max(joined.len()) + piece.len();
         check_length(received, limits.bytes_max)?;
         held.grow_to(received)?;
 
+        // A large body of unknown length gets room for the largest allowed body, so that it outgrows no more buffers.
         if announced == 0 && received > DOUBLING_MAX {
             joined.reserve(limits.bytes_max - joined.len());
         }
@@ -82,6 +91,7 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
         } else if first.is_empty() {
             first = piece;
         } else {
+            // This is the second piece.
             joined.reserve(announced.max(received));
             joined.extend_from_slice(&first);
             joined.extend_from_slice(&piece);
@@ -92,7 +102,7 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
 }
 
 /// Returns the next piece that is not empty, or `None` at the end of the body. Waits for at most `stall`, and not
-/// beyond the `deadline` of the whole upload.
+/// beyond the `deadline` of the whole upload. Extends `deadline` if this node was paused meanwhile.
 async fn next_piece<B: Upload>(
     body: &mut B,
     deadline: &mut Instant,
@@ -107,6 +117,8 @@ async fn next_piece<B: Upload>(
             Poll::Pending => {
                 let until = *wait_until.get_or_insert_with(|| (*deadline).min(Instant::now() + stall));
                 let time_left = until.saturating_duration_since(Instant::now());
+                // `client_timeout` returns `None` on a timeout. If its timer fires late, because this node was paused,
+                // it first gives the client some more time.
                 Box::pin(client_timeout(time_left, body.frame())).await.ok_or_else(stalled)?
             }
         };
@@ -119,8 +131,8 @@ async fn next_piece<B: Upload>(
             continue;
         }
 
-        // `until.elapsed()` is normally zero. It is positive only if this node itself was paused beyond the end of the
-        // wait. That time does not count against the client.
+        // Normally `until` is still in the future, and `elapsed` is zero. Rarely, this node itself was paused beyond
+        // `until`. The time since then does not count against the client.
         if let Some(until) = wait_until {
             *deadline += until.elapsed();
         }
@@ -148,6 +160,7 @@ async fn frame_if_arrived<B: Upload>(body: &mut B) -> Poll<Option<Result<Frame<B
     .await
 }
 
+/// The error for a body that has timed out. `closing` makes the response close the connection.
 fn stalled() -> Problem {
     let problem = Problem::new(Kind::BodyStalled, "the body stopped arriving; nothing was written");
     problem.outcome(rondo_coordinator::Outcome::NotApplied).closing()
@@ -171,7 +184,8 @@ pub(crate) async fn collect_small<B: Upload>(body: &mut B, limits: BodyLimits) -
     collect(body, limits, &mut Permit::Free).await
 }
 
-/// Reads the body of a request that takes none, and refuses it unless it is [empty or a placeholder](check_unused).
+/// Reads the body of a request that takes none. Returns `Ok` if it is [empty or a placeholder](check_unused), and
+/// otherwise the error with which to refuse the request.
 pub(crate) async fn refuse<B: Upload>(body: &mut B, stall: Duration) -> Result<(), Problem> {
     match collect_small(body, BodyLimits { bytes_max: UNUSED_BYTES_MAX, stall }).await {
         Ok(bytes) => check_unused(&bytes),

@@ -4,7 +4,16 @@
 //! *handover*: it copies to other nodes the data that only it may have. This file holds the state that requests, the
 //! handover task and the admin API share.
 //!
-//! An ordinary drain lasts until it is undone. A *provisional* drain ends after a few seconds unless it is renewed.
+//! An *ordinary* drain lasts until it is undone. A *provisional* drain ends after 10 s unless it is renewed. It is used
+//! while a node is being stopped, so that the node does not stay drained if the caller gives up.
+//!
+//! | state | `drain` | `drain_provisionally` | `end_provisional` | `undo` |
+//! |---|---|---|---|---|
+//! | not drained | begins an ordinary drain | begins a provisional one | nothing | nothing |
+//! | provisional | makes it ordinary | renews it | ends it, if due | ends it |
+//! | ordinary | nothing | nothing | nothing | ends it |
+//!
+//! The handover task waits in `until_drained`, calls `report` as it works, and stops when `until_ended` returns.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,7 +34,8 @@ pub(crate) enum Handover {
     Starting,
     /// It holds hints for the node `target`, and is not a replica of their keys.
     Hints { target: u128 },
-    /// It holds late writes: writes that were acknowledged by a node that had missed a change of their bucket's mode.
+    /// Rare: it holds *late writes* that are not in their bucket yet. They were acknowledged by a node that had missed
+    /// a change of the bucket's mode, and are kept in a special bucket meanwhile.
     LateWrites,
     /// No other replica has confirmed yet that it has everything in this many partitions.
     Partitions { left: u32 },
@@ -45,7 +55,7 @@ pub(crate) struct DrainNumber(u64);
 #[derive(Clone, Copy, Debug)]
 struct Drain {
     number: DrainNumber,
-    /// When a provisional drain ends. `None` for one that lasts until it is undone.
+    /// When a provisional drain ends. `None` for an ordinary drain. A `Now` is an instant on the monotonic clock.
     ends_at: Option<Now>,
     handover: Handover,
 }
@@ -79,6 +89,7 @@ impl DrainState {
         let mut handover = Handover::Starting;
 
         self.change(|drain| {
+            // `Some(now)` only marks a new drain as provisional. Its real deadline is set below, as for a renewal.
             let drain = drain.get_or_insert_with(|| self.begin(Some(now)));
             if drain.ends_at.is_some() {
                 drain.ends_at = Some(now + PROVISIONAL_FOR);
@@ -94,7 +105,7 @@ impl DrainState {
         self.change(|drain| *drain = None);
     }
 
-    /// Ends a provisional drain whose deadline is at or before `by`.
+    /// Ends a provisional drain whose deadline is at or before `by`. With `Now::MAX`, it ends any provisional drain.
     pub(crate) fn end_provisional(&self, by: Now) {
         self.change(|drain| {
             let ends_at = drain.and_then(|drain| drain.ends_at);
@@ -135,6 +146,8 @@ impl DrainState {
             let current = *changes.borrow_and_update();
             let Some(drain) = current.filter(|drain| drain.number == number) else { return };
 
+            // Wait for a change or for the deadline. An ordinary drain has no deadline, so any timeout will do:
+            // `end_provisional` leaves such a drain alone, and the loop waits again.
             let check_at = drain.ends_at.unwrap_or(clock.now() + PROVISIONAL_FOR);
             if tokio::time::timeout_at(clock.instant(check_at), changes.changed()).await.is_err() {
                 self.end_provisional(clock.now());
@@ -142,14 +155,17 @@ impl DrainState {
         }
     }
 
+    /// Returns a new drain with the next number. The caller stores it.
     fn begin(&self, ends_at: Option<Now>) -> Drain {
         let number = DrainNumber(self.begun.fetch_add(1, Ordering::Relaxed));
         Drain { number, ends_at, handover: Handover::Starting }
     }
 
-    /// Changes the drain and `is_drained` together. The flag is set before the handover task can see the drain. While
-    /// the flag is set, this node acknowledges no write that only it has (C30). So every write is acknowledged either
-    /// before the handover begins, which then copies it, or with a second copy.
+    /// Changes the drain and `is_drained` together.
+    ///
+    /// The flag is set under the channel's lock, so before the handover task can see the drain. While the flag is set,
+    /// this node acknowledges no write that only it has (C30). So no write is missed: it is acknowledged either before
+    /// the handover begins, which then copies it, or when it has a second copy.
     fn change(&self, change: impl FnOnce(&mut Option<Drain>)) {
         self.drain.send_modify(|drain| {
             change(drain);

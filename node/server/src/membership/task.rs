@@ -5,9 +5,17 @@
 //! ([`MembershipTask::offer_to_bootstrap`]). A member still needs that machine, to respond to founding nodes that have
 //! missed the end of the bootstrap, and to nodes that look for a cluster.
 //!
-//! The machine's state must be on disk before a message that depends on it is sent. `store::<BootstrapState>()` begins
-//! a write on the file thread if the state has changed, and `once_durable` also runs a callback when the write has
-//! ended. Both use the two trait implementations below.
+//! The machine's state must be on disk before a message that depends on it is sent. But the disk may hang, so the task
+//! leaves all writes to the *file thread*. For example, when another node proposes a cluster:
+//!
+//! 1. `bootstrap.handle` records the proposal in the machine's state, and returns the response `Accepted`.
+//! 2. `once_durable` hands the write of that state to the file thread. The task goes on with other events.
+//! 3. The file thread writes, and sends the event `BootstrapWritten` back.
+//! 4. On that event, the task runs the callback of `once_durable`. It sends `Accepted`, or `Declined` if the write has
+//!    failed.
+//!
+//! If the state is on disk already, the callback runs at once. `store::<BootstrapState>()` is the same without a
+//! callback. Both methods come from the trait `HasDurableState`, and use the two trait implementations below.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +37,7 @@ use crate::membership::files::{FileWriter, Files};
 use crate::membership::transfer_table::TransferTable;
 use crate::time::Clock;
 
-/// What the membership task has in both of its states.
+/// What the membership task has both before and after this node has become a member.
 pub(super) struct MembershipTask {
     /// This node's gossip record: its id, name and addresses.
     pub(super) this: NodeInfo,
@@ -48,6 +56,7 @@ pub(super) struct MembershipTask {
     pub(super) drain: Arc<DrainState>,
     pub(super) clock: Clock,
     pub(super) health: Arc<NodeHealth>,
+    /// The membership as the rest of the node sees it.
     pub(super) published: Arc<ArcSwap<PublishedMembership>>,
     /// Signals that `published` was replaced.
     pub(super) changed: watch::Sender<()>,
@@ -56,7 +65,7 @@ pub(super) struct MembershipTask {
 }
 
 impl MembershipTask {
-    /// The record of this node's cluster, once it is durable.
+    /// The description of this node's cluster as it was formed. `None` until the node's membership is on disk.
     pub(super) fn bootstrap_record(&self) -> Option<&BootstrapRecord> {
         match &self.bootstrap_writes.durable {
             Some(BootstrapState::Formed(bootstrap_record)) => Some(bootstrap_record),
@@ -68,6 +77,7 @@ impl MembershipTask {
     /// instead.
     pub(super) fn offer_to_bootstrap(&mut self, event: MembershipEvent) -> Option<MembershipEvent> {
         match event {
+            // A request from another node.
             MembershipEvent::Message { from, message, reply } if is_bootstrap_message(&message) => {
                 self.learn_addresses(&message);
                 let response = self.bootstrap.handle(from, message, self.clock.now());
@@ -76,13 +86,17 @@ impl MembershipTask {
                 });
                 None
             }
+            // The response to a request of the machine.
             MembershipEvent::Reply { from, request, message } if is_sent_by_bootstrap(&request.message) => {
                 self.learn_addresses(&message);
+                // The first call notes which node is behind a seed's address. The second takes in the response, and
+                // sends nothing.
                 self.bootstrap.on_answer_at(&request.address, from);
                 self.bootstrap.reply(from, &request.message, message, self.clock.now());
                 self.store::<BootstrapState>();
                 None
             }
+            // A write has ended. The closure records its result, and runs the callbacks that wait for it.
             MembershipEvent::BootstrapWritten(continuation) => {
                 continuation(self);
                 None
@@ -96,8 +110,8 @@ impl MembershipTask {
         }
     }
 
-    /// If this node advertises a host name, it also announces its socket address. Other nodes try that address before
-    /// they look up the name.
+    /// Updates the IP address and port in this node's record (`peer_socket`). They are set only if the node advertises
+    /// a host name (`peer_addr`). Other nodes try them before they look up the name.
     fn update_own_socket(&mut self) {
         let own_socket = self.network.own_socket();
         let advertises_host_name = self.this.peer_addr.parse::<SocketAddr>().is_err();
@@ -115,6 +129,7 @@ impl MembershipTask {
             return;
         }
 
+        // If this tick proposes a new cluster, the random id becomes that cluster's id.
         let requests = self.bootstrap.tick(self.clock.now(), random_id());
         self.once_durable::<BootstrapState>(|task, written| {
             if written.is_ok() {
@@ -125,9 +140,9 @@ impl MembershipTask {
         });
     }
 
-    /// Records the addresses in an `Introduce`, with which nodes without a cluster find each other: the sender's own,
-    /// and those of the other nodes that it knows to be looking for a cluster. This node may have no other source for
-    /// the latter.
+    /// Tells the network the socket addresses in an `Introduce`, with which nodes without a cluster find each other.
+    /// It has the sender's address (`this`), and those of other nodes that are looking for a cluster (`known`), which
+    /// this node may learn nowhere else.
     fn learn_addresses(&self, message: &Message) {
         let Message::Introduce(candidates) = message else { return };
         self.network.learn(&candidates.this.peer_addr, candidates.this.peer_socket);
@@ -180,11 +195,12 @@ impl DurableState<MembershipTask> for BootstrapState {
         &mut task.bootstrap_writes
     }
 
+    /// Returns the job with which the file thread writes the machine's state. `None` if that state is on disk already.
     fn unsaved(task: &mut MembershipTask) -> Option<Save<Self>> {
         let state = task.bootstrap_writes.changed(task.bootstrap.state())?;
 
-        // A node that joins stores its admission with the write that makes it a member, and never again.
-        // The *admission* is the response that let it join, with the topology and the members' records.
+        // A node that joins an existing cluster has an *admission*: the response that let it join, with the topology
+        // and the members' records. It is stored only once, just before the state that makes the node a member.
         let is_member = task.bootstrap_record().is_some();
         let admission = if is_member { None } else { task.bootstrap.admission().cloned() };
 

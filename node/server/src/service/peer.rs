@@ -4,8 +4,9 @@
 //! read or write, and goes to `request/replica.rs`. A *control message* is anything else, such as gossip, anti-entropy
 //! or a status report. Its first byte, the tag, says which [`ControlMessage`] it is.
 //!
-//! `answer::<M>` decodes a frame as the request of message `M`, passes it to a closure, and encodes the closure's
-//! result as the response.
+//! A *frame* is the tag followed by a payload. `answer::<M>` decodes a frame as the request of message `M`, passes it
+//! to a closure, and encodes the closure's result as the response. Some messages have a `RawPayload`: bytes that the
+//! answering part decodes and encodes itself. The `.into()` in their closures wraps the encoded response.
 
 #[cfg(test)]
 mod releases;
@@ -73,13 +74,14 @@ pub(crate) struct Handler {
     pub(crate) changes: Arc<ChangeLog>,
     /// Reports this node's state to other nodes.
     pub(crate) reporter: Arc<Reporter>,
-    /// Provides and processes the *disk report*, in which a node describes its own disk in each membership message.
+    /// The transport. It keeps track of the *disk reports* that travel with membership messages.
     pub(crate) network: Arc<rondo_peers::Network>,
 }
 
 impl PeerHandler for Handler {
     fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
-        // `Deliver` carries a hint. The schedule of anti-entropy is told that missed writes are arriving in this way.
+        // `Deliver` carries a hint. Tell anti-entropy that missed writes are arriving as hints, so that it can postpone
+        // repairs that would fetch the same rows.
         if let ReplicaRequest::Deliver { .. } = &request {
             self.anti_entropy.on_rows(CatchUpMethod::Hints);
         }
@@ -117,6 +119,7 @@ impl Handler {
             }
             RepairMessage::TAG => {
                 answer::<RepairMessage>(frame, async |request| {
+                    // Anti-entropy appends its response to the tag, so that a large frame needs no copy.
                     let head = vec![RepairMessage::TAG];
                     Some(self.anti_entropy.answer(from, &request, head).await.into())
                 })
@@ -156,6 +159,7 @@ impl Handler {
             OriginsMessage::TAG => answer::<OriginsMessage>(frame, async |rows| self.origins(rows).await).await,
             NoticeMessage::TAG => {
                 answer::<NoticeMessage>(frame, async |notice| {
+                    // `take` acts on the notice. The response is only an acknowledgement.
                     self.notices.take(&notice, self.driver.clock.now());
                     Some(())
                 })
@@ -173,12 +177,15 @@ impl Handler {
                 answer::<ConversionMessage>(frame, async |request| Some(members::answer(&self.driver, request).await))
                     .await
             }
-            // The sender treats an empty frame like no response.
+            // The tag is unknown. The sender treats an empty frame like no response.
             _ => Bytes::new(),
         }
     }
 
     /// Passes a message to the membership protocol. A message that cannot be decoded is declined, with the reason.
+    ///
+    /// The request and the response each begin with a *disk report*, in which the sender describes its own disk.
+    /// `decode_with_report` passes the peer's report to the transport, and `encode_with_report` adds this node's.
     async fn answer_membership(&self, from: NodeId, request: RawPayload) -> RawPayload {
         let response = match MembershipMessage::decode_with_report(&self.network, from, &request) {
             Ok(message) => self.membership.handle(from, message).await,
@@ -187,7 +194,8 @@ impl Handler {
         MembershipMessage::encode_with_report(&self.network, Some(from), &response)
     }
 
-    /// Reads one page of what this node remembers of another node's disk. That node asks when it starts, to find out
+    /// Reads one page of what this node remembers of another node's disk: its last reported state, and the writes that
+    /// it has not reported as durable, from the ring position `start` on. That node asks when it starts, to find out
     /// whether its disk is an old copy. Returns `None` if the read fails.
     async fn disk_record(&self, node: NodeId, start: Token) -> Option<DiskRecord> {
         let store = self.store().clone();
@@ -200,8 +208,9 @@ impl Handler {
         self.changes.feed_page(self.store().clone(), request, &prefix).await
     }
 
-    /// Reads when the rows with these encoded keys were last changed, for the change feed of a node that has copied
-    /// them. Returns `None` if the request is malformed.
+    /// Reads the *origins* of the rows with these encoded keys: when each last changed here. A node that copies the
+    /// rows asks for this, so that its change feed does not report them as new changes. Returns `None` if the request
+    /// is malformed.
     async fn origins(&self, rows: RawPayload) -> Option<Vec<Option<Origin>>> {
         let store = self.store().clone();
         let reading = spawn_blocking(move || origins::answer(&store, &rows));

@@ -1,12 +1,18 @@
 //! Enforces the quotas of buckets (docs/internals/catalogue.md#quotas).
 //!
-//! Each store keeps the sizes of the buckets with a quota up to date, for its own partitions. Twice a second, every
-//! node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up in its
-//! [`QuotaLedger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if
-//! writes are using up a bucket's remaining room quickly.
+//! A bucket's keys are spread over many nodes, and a write cannot wait to ask them all. So each node keeps an estimate
+//! of the bucket's size, and a write only compares that with the quota, in [`Quotas::admit`].
+//!
+//! Each store tracks the sizes of the buckets with a quota, for its own partitions (`store.sizes()`). Twice a second,
+//! every node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up
+//! in its [`QuotaLedger`]. The sums, in `Quotas::sizes`, are the estimates.
+//!
+//! Say a bucket has a quota of 100 MB, and the last round found 92 MB. Writes are admitted. Once this node has admitted
+//! 1 MB, an eighth of the remaining room, the next round begins early. When a round finds 100 MB or more, writes are
+//! refused. So a bucket can exceed its quota by what is written between two rounds.
 //!
 //! When a bucket gets a quota, the store does not know the size of the rows that it already has. A second loop,
-//! `count_existing_rows`, makes the store count those rows. If no bucket has a quota, nothing here runs.
+//! `count_existing_rows`, makes the store count those rows. If no bucket has a quota, both loops wait.
 
 mod ledger;
 
@@ -100,6 +106,7 @@ struct BucketSize {
 pub struct Quotas {
     store: Arc<Store>,
     buckets: Arc<Buckets>,
+    /// The sizes in the whole cluster, by bucket name. `store.sizes()` covers only this disk.
     sizes: RwLock<BTreeMap<String, BucketSize>>,
     /// Makes the next round begin early.
     early_round: Notify,
@@ -113,6 +120,7 @@ impl Quotas {
     /// Admits a write of about this many bytes. If the bucket has reached its quota, fails with the bucket's size.
     pub fn admit(&self, bucket: &str, quota: NonZeroU64, bytes: u64) -> Result<(), u64> {
         let sizes = self.sizes.read();
+        // Until a round has found the bucket's size, every write is admitted.
         let Some(size) = sizes.get(bucket) else { return Ok(()) };
 
         let room = quota.get().saturating_sub(size.bytes);
@@ -165,7 +173,8 @@ impl Quotas {
     }
 
     /// Lets the store count the rows that were there before it began to track their bucket's size, one page at a time.
-    /// Runs for as long as the process lives.
+    /// Runs for as long as the process lives. `pace` slows the work down for the sake of clients, and `worker` records
+    /// how it goes.
     pub(super) async fn count_existing_rows(&self, pace: &BackgroundThrottle, worker: &Worker) {
         let mut changes = self.buckets.quota_changes();
 
@@ -173,11 +182,11 @@ impl Quotas {
             self.wait_for_quotas(&mut changes).await;
 
             let store = self.store.clone();
+            // `count` does one step of the counting. It returns the state of that work, not a number.
             let step = worker.work(spawn_blocking(move || store.sizes().count())).await;
 
             match step.expect("invariant: the store does not panic") {
-                // A page is counted. Pause if clients would be slowed down. The argument is the pause that peers ask
-                // for, and no peer takes part here.
+                // A page is counted. Pause if clients would be slowed down. `ZERO` says that no peer asks for a pause.
                 Ok(Rebuild::Advanced) => pace.before_page(Duration::ZERO).await,
                 Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
                 Ok(Rebuild::Finished) => {
@@ -205,13 +214,15 @@ impl Quotas {
                 self.wait_for_quotas(&mut changes).await;
             }
 
+            // There is no view until this node knows its cluster.
             let view = membership.now().view.clone();
             let has_new_sizes = match view {
                 Some(view) => self.round(&view, &mut ledger, peers, clock).await,
                 None => false,
             };
 
-            // A round without a result is retried after the shortest pause.
+            // Always pause for `INTERVAL_MIN`. After a successful round, even one in which no size has changed, also
+            // wait for the rest of `INTERVAL`, unless `admit` asks for an early round.
             sleep(INTERVAL_MIN).await;
             if has_new_sizes {
                 let _ = timeout(INTERVAL - INTERVAL_MIN, self.early_round.notified()).await;
@@ -219,7 +230,7 @@ impl Quotas {
         }
     }
 
-    /// Returns once some bucket has a quota.
+    /// Returns once some bucket has a quota, which is when `store.sizes()` is not empty.
     async fn wait_for_quotas(&self, changes: &mut watch::Receiver<()>) {
         while self.store.sizes().is_empty() {
             changes.changed().await.expect("invariant: this holds the sender");
@@ -233,6 +244,7 @@ impl Quotas {
             size.admitted.store(0, Ordering::Relaxed);
         }
 
+        // The ledger picks one replica for each partition, and returns one request for each node that it has picked.
         let mut questions = ledger.plan(view, clock.now());
         let own_answer = questions.remove(&view.this()).map(|request| (view.this(), self.answer(view, request)));
         let requests = peers.ask_each(questions.keys().copied(), |peers, node: NodeId| {
@@ -241,6 +253,8 @@ impl Quotas {
         });
         let answers = requests.join_all().await.into_iter().chain(own_answer);
 
+        // If a partition's second replica reports in place of the first, it has none of the keys of a bucket with N=1.
+        // The ledger needs each bucket's N to notice that, so that the bucket does not seem to shrink.
         let n_of_bucket = |name: &str| self.buckets.get(name).n.get();
         let Some(totals) = ledger.add_up(answers, clock.now(), n_of_bucket) else { return false };
 
