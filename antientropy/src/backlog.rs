@@ -1,12 +1,18 @@
 //! Decides which replicas are *behind*: they respond, but lack writes that another node has.
 //!
-//! A node learns of such a *backlog* in two ways. As a coordinator, it notes the writes that a replica has missed,
-//! usually as hints. Its anti-entropy rounds find the missing writes that no node has noted. Both sources give the age
-//! of a missing write, which distinguishes a backlog from ordinary replication lag. A *round* compares this node's data
-//! with one peer's, and repairs what differs.
+//! Under load, every replica lacks the latest writes. So missing writes count as a *backlog* only if they are 5 s old,
+//! or were missed during an outage. A node learns of them in two ways:
+//!
+//! - *Handoffs*: as a coordinator, it notes the writes that a replica has missed, usually as hints. For example, n2
+//!   returns from an outage, and n1 has 900 hints for it. n2 is behind until they are delivered, and is *catching up*
+//!   as long as their number reaches a new low every 10 s.
+//! - *Repairs*: an anti-entropy *round*, which compares this node's data with one peer's, finds old writes that one of
+//!   the two lacks.
 //!
 //! The server reports both to [`Backlogs`]. The cluster status, drains and bucket counts collect the resulting
 //! [`Backlog`]s from all members.
+//!
+//! `now` and the fields that end in `_at` are instants on the node's monotonic clock. `age` is a length of time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +36,7 @@ pub struct Backlog {
     pub hints: u64,
     /// The total size of the hints.
     pub hint_bytes: u64,
-    /// The estimated number of keys that anti-entropy has yet to repair there. Some of them may also have hints.
+    /// The estimated number of keys that anti-entropy has yet to repair on the replica. Some may also have hints.
     pub unrepaired: u64,
     /// The age of the oldest missing write.
     pub age: Duration,
@@ -100,11 +106,11 @@ struct RepairProgress {
     began_at: Duration,
     /// When either node last stored rows of the repair.
     progressed_at: Duration,
-    /// Whether the current round has found old writes too, rather than only an earlier round.
+    /// True if the current round has found old writes. False if the entry is only carried over from the last round.
     is_confirmed: bool,
 }
 
-/// The backlogs that one node knows of. It has at most two entries for each member.
+/// The backlogs that one node knows of.
 #[derive(Debug)]
 pub struct Backlogs {
     this: NodeId,
@@ -122,7 +128,8 @@ impl Backlogs {
         Self { this, handoffs: BTreeMap::new(), repairs: BTreeMap::new(), last_behind_at: None }
     }
 
-    /// Updates the writes that each node has missed. Must be called several times a second.
+    /// Updates the writes that each node has missed. A node that is not in `all` lacks none. Must be called several
+    /// times a second.
     pub fn on_missed_writes(&mut self, all: &BTreeMap<NodeId, MissedWrites>, now: Duration) {
         self.handoffs.retain(|node, _| all.contains_key(node));
 
@@ -157,8 +164,8 @@ impl Backlogs {
     pub fn on_round_succeeded(&mut self, peer: NodeId, has_covered_all: bool) {
         let Some(repair) = self.repairs.get_mut(&peer) else { return };
 
-        // This round has found old writes, and the partitions that it left out probably lack some too. So keep the
-        // backlog for one more round, which must confirm it again.
+        // If this round has found old writes and left some partitions out, those probably lack writes too. The entry
+        // then stays for the next round, whose success removes it unless the same happens again.
         if repair.is_confirmed && !has_covered_all {
             repair.is_confirmed = false;
             return;
@@ -167,12 +174,13 @@ impl Backlogs {
         self.repairs.remove(&peer);
     }
 
-    /// Forgets the repairs with nodes that are no longer peers, because no further round would end those repairs.
+    /// Forgets the repairs with nodes that are down or share no keys with this one, because no round would end them.
     pub fn keep_repairs_with(&mut self, is_peer: impl Fn(NodeId) -> bool) {
         self.repairs.retain(|peer, _| is_peer(*peer));
     }
 
-    /// The backlogs of the replicas that are behind and not down. A replica can have several.
+    /// The backlogs of the replicas that are behind and not down. A replica can appear once for its hints and once for
+    /// a repair. This node itself can appear once for each peer.
     pub fn all(&self, now: Duration) -> Vec<Backlog> {
         let mut all = Vec::new();
 
@@ -216,8 +224,9 @@ impl HandoffProgress {
             return None;
         }
 
-        // Writes that were missed during an outage are not ordinary lag, however short the outage was. The oldest
-        // missed write was made at `now - age`, and is from the outage if that is no later than `down_at`.
+        // Writes that were missed during an outage are not ordinary lag, however short the outage was. The oldest one
+        // is from the outage if `now - age <= down_at`. For example, at 100 s a write of age 3 s was made at 97 s, so
+        // it counts if the replica was still down at 98 s.
         let is_from_outage = self.down_at.is_some_and(|down_at| down_at + age >= now);
         if age < BEHIND_AFTER && !is_from_outage {
             return None;

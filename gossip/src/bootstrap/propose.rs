@@ -5,8 +5,19 @@
 //! member cannot both be committed (G1).
 //!
 //! A *candidate* is a node without a cluster. Its `options` are its bootstrap settings, of which `expect` is the number
-//! of initial members. Its state is `Free`, then `Accepted` while it is bound to a proposal (its own too), and `Formed`
-//! once that is committed. `failure` tells the operator what the node is waiting for.
+//! of initial members. They are `None` on a node that may only join. With `expect` = 3 and the candidates n1, n2 and
+//! n3:
+//!
+//! ```text
+//! n1 has the smallest id, and proposes       n1: Free -> Accepted
+//! n2 and n3 accept                           n2, n3: Free -> Accepted
+//! n1 has both responses, and commits         n1: Accepted -> Formed
+//! n1 sends the commit (the second phase)     n2, n3: Accepted -> Formed
+//! ```
+//!
+//! `Accepted` and `Formed` hold the proposal's content, a `BootstrapRecord`. Its `cluster` is a random id, which also
+//! identifies the proposal. `self.proposal` is something else: the proposer's list of who has accepted, which a restart
+//! loses. `self.failure` tells the operator what the node is waiting for.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +46,7 @@ impl Bootstrap {
         }
 
         let expected = usize::from(options.expect);
+        // `candidates` has the other nodes only, hence the `+ 1`.
         let mut matching: Vec<_> =
             self.candidates.values().filter(|candidate| candidate.options == Some(options)).collect();
         if matching.len() + 1 < expected {
@@ -46,8 +58,8 @@ impl Bootstrap {
             return;
         }
 
-        // Every proposal includes the first seed that can be a member. That seed accepts only one proposal, so nodes
-        // with the same seeds cannot commit two. An error means that the node must wait for a seed.
+        // Every proposal includes the first seed that can be a member, if there is one. That seed accepts only one
+        // proposal, so nodes with the same seeds cannot commit two. An error names a seed that this node must wait for.
         let required_seed = match self.required_seed(options.expect, now) {
             Ok(seed) => seed,
             Err(awaited) => {
@@ -125,6 +137,7 @@ impl Bootstrap {
             return Message::Declined("it is not part of this bootstrap".into());
         }
 
+        // `highest` is the highest cluster version that this node's release supports.
         if record.version > self.highest || record.topology().is_err() {
             return Message::Declined("the bootstrap proposal is invalid".into());
         }
@@ -136,6 +149,7 @@ impl Bootstrap {
     /// Counts a member's acceptance, and commits the proposal once every member has accepted (G2).
     pub(super) fn on_accepted(&mut self, from: NodeId, cluster: u128) {
         let BootstrapState::Accepted(record) = &self.state else { return };
+        // This is `None` unless this process has made the proposal.
         let Some(proposal) = &mut self.proposal else { return };
         if record.cluster != cluster {
             return;
@@ -167,8 +181,9 @@ impl Bootstrap {
         }
     }
 
-    /// Withdraws this node's proposal. Once this is durable, the proposal can never be committed. A new proposal has a
-    /// new id, and nodes that ask for the outcome of the old one learn that it was withdrawn.
+    /// Withdraws this node's proposal, and forgets the candidates. Once the new state is durable, the proposal can
+    /// never be committed. A new proposal has a new id, and nodes that ask for the outcome of the old one learn that it
+    /// was withdrawn.
     fn withdraw(&mut self) {
         self.state = BootstrapState::Free;
         self.proposal = None;

@@ -2,6 +2,9 @@
 //!
 //! Each function passes its input to the code that a real request would reach, but needs no running node. Nothing else
 //! uses them. See `tests/README.md#fuzzing`.
+//!
+//! A parser *refuses* input by returning a `Problem`, which `respond` turns into an error response. The argument `"id"`
+//! stands in for the request id in such a response.
 
 use std::sync::Arc;
 
@@ -40,7 +43,7 @@ use crate::routes::kv::request::NodeFacts;
 use crate::telemetry::request_id::{IdempotencyKey, RequestIds};
 use crate::telemetry::trace::TraceParent;
 
-/// Parameters of all kinds of requests.
+/// The query parameters that are accepted here: a mix from several routes, so that one target reaches their parsers.
 const PARAMS: SupportedParams = SupportedParams {
     values: &["r", "w", "quorum", "timeout", "ttl", "siblings", "sibling", "prefix", "cursor", "after", "limit", "add"],
     flags: &["values"],
@@ -56,7 +59,8 @@ impl Default for HeadScanner {
 }
 
 impl HeadScanner {
-    /// Scans the next bytes. After a refusal, returns how many of them hyper may see.
+    /// Scans the next bytes of the connection. If a head is refused, the error is the number of these bytes that may
+    /// still be passed to hyper.
     pub fn scan(&mut self, bytes: &[u8]) -> Result<(), usize> {
         self.0.scan(bytes).map_err(|refusal| refusal.passed)
     }
@@ -96,7 +100,8 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| ReadConditions::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
-        // The second argument is the map in which uncommon headers are looked up. A real request may pass an empty one.
+        // The second argument is where `Content-Encoding` and user metadata are looked up. A real request passes an
+        // empty map if it is known to have neither.
         metadata(headers, headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
@@ -125,13 +130,15 @@ pub fn operations(body: &[u8], count_max: usize) -> Vec<Bytes> {
     }
 }
 
-/// Checks a line of a batch. Returns the line of the response if it is refused.
+/// Checks a *line*, one operation of a batch. If it is refused, returns its entry in the batch's response.
 pub fn refused_line(text: &[u8]) -> Option<Vec<u8>> {
     let parsed = Line::parse(&Bytes::copy_from_slice(text));
+    // The bucket and the key, if the line has them.
     let name = line::name(&parsed);
 
     let problem = match parsed {
         Ok(Some(line)) => check_line(&line).err()?,
+        // The line that marks the end of a dump, which has no effect.
         Ok(None) => return None,
         Err(error) => Problem::from(error),
     };
@@ -145,7 +152,7 @@ fn check_line(line: &Line) -> Result<(), Problem> {
     let bytes_max = node.limits.value_bytes as usize;
     let (_, task) = line::check(&node, &Client::ANYONE, line, bytes_max)?;
 
-    // A real node parses these two later, when it builds the write.
+    // `line::check` leaves the content of these two tasks unparsed. A real node parses it when it builds the write.
     match task {
         LineTask::Write(Operation::JsonPatch(patch)) => {
             JsonPatch::parse(&patch)?;
@@ -206,13 +213,13 @@ pub fn new_token(body: &[u8], now_s: u64) -> Result<String, Box<Response<Full<By
     Ok(json_text(&tokens::described(name, &grant)))
 }
 
-/// Makes the cursor of a listing.
+/// Encodes the cursor with which a listing continues after `key`.
 pub fn seal_cursor(bucket: &str, prefix: &str, key: &str) -> String {
     let cursor = cursor::Cursor { after: key.to_owned(), watch_id: None, began_us: None };
     cursor.seal(bucket, &Selection::with_prefix(prefix))
 }
 
-/// Returns the key in a cursor.
+/// Decodes a cursor, and returns its key. `None` if the cursor is not valid for this bucket and prefix.
 pub fn open_cursor(bucket: &str, prefix: &str, cursor: &str) -> Option<String> {
     cursor::Cursor::open(bucket, &Selection::with_prefix(prefix), cursor).map(|cursor| cursor.after)
 }

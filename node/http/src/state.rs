@@ -2,6 +2,10 @@
 //!
 //! A node serves HTTP on several worker threads. It creates one [`SharedHttpState`] at startup, and each worker wraps
 //! that in an [`HttpState`] of its own, which the router passes to every handler.
+//!
+//! Most fields protect the node from overload. A `Backlog` is not a queue: it counts the admitted requests of one kind
+//! that are still running, and refuses a new one that would probably miss its timeout. Reads, writes, transactions and
+//! listings each have one.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -33,19 +37,20 @@ use crate::telemetry::slow::SlowLog;
 
 /// State that all workers share.
 pub struct SharedHttpState {
+    /// The configured limits, such as the largest value. They are only settings, and count nothing.
     pub(crate) limits: Arc<HttpLimits>,
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
-    /// The limits on the requests and the body bytes that are in flight.
+    /// Counts the requests and the body bytes that are in flight, and enforces their limits.
     pub(crate) in_flight: Arc<Limits>,
     /// The memory that listings, batches, transactions and large siblings reserve before they start.
     pub(crate) budget: Arc<MemoryBudget>,
-    /// The writes that wait for the coordinator. A backlog refuses further requests when too many are waiting.
+    /// The writes that wait for the coordinator.
     pub(crate) writes: Arc<Backlog>,
     /// Transactions have a backlog of their own, because they also wait for each other.
     pub(crate) transactions: Arc<Backlog>,
     pub(crate) listings: Arc<Backlog>,
-    /// Limits the lines that batches run beyond their usual concurrency.
+    /// Limits how many operations batches may run at once beyond their usual concurrency.
     pub(crate) spare_room: SpareRoom,
     /// Limits the watchers that are catching up on earlier changes.
     pub(crate) catch_ups: Arc<CatchUps>,
@@ -90,6 +95,7 @@ impl SharedHttpState {
             in_flight,
             budget,
             writes: Backlog::of_writes(settings.engine.queue_bytes),
+            // `of_objects` is the kind of backlog that reads use too. Unlike `of_writes`, it has no limit in bytes.
             transactions: Backlog::of_objects(),
             listings: Backlog::of_listings(),
             spare_room: SpareRoom::new(settings),
@@ -142,9 +148,9 @@ pub(crate) struct HttpState {
     pub(crate) shared: Arc<SharedHttpState>,
     /// The reads that wait for the coordinator. Each worker has its own backlog, so that reads share no lock.
     pub(crate) reads: Arc<Backlog>,
-    /// Spaces out the responses with which this worker refuses requests.
+    /// Spaces out in time the responses with which this worker refuses requests.
     pub(crate) refusals: RefusalPace,
-    /// The counters of this worker.
+    /// This worker's part of `shared.counters`.
     pub(crate) shard: Arc<Shard>,
     /// Makes the ids of requests and of writes.
     ids: RequestIds,
@@ -193,7 +199,8 @@ impl HttpState {
         self.service.view().ok_or_else(|| self.not_ready())
     }
 
-    /// The codec for the tokens in `Rondo-Context`, or a 503 until the cluster is formed.
+    /// Encodes and decodes `Rondo-Context`, and has nothing to do with access tokens. Returns a 503 until the cluster
+    /// is formed.
     pub(crate) fn tokens(&self) -> Result<Arc<ContextTokens>, Problem> {
         self.service.tokens().ok_or_else(|| self.not_ready())
     }
@@ -203,6 +210,8 @@ impl HttpState {
         let waits_for = match self.service.readiness() {
             Readiness::Waiting(what) => format!("waiting for {what}"),
             Readiness::Draining => "the node is shutting down".into(),
+            // The service names no reason, but the caller lacks something that comes with the cluster, such as the
+            // view.
             Readiness::Ready => "the cluster is bootstrapping".into(),
         };
         Problem::new(Kind::NotReady, waits_for)

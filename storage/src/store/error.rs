@@ -1,8 +1,12 @@
 //! The errors of this crate: [`StoreError`] for a call to an open store, and [`DirectoryError`] for a data directory
 //! that cannot be used.
 //!
-//! Many store errors are not failures, but tell the caller what to do next: repeat the call on a disk thread
-//! (`NeedsDisk`), plan the request with another topology (`Moved`), or ask a majority first (`FirstTouch`).
+//! Many store errors are not failures, but tell the caller what to do next, such as to repeat the call on a thread that
+//! may block (`NeedsDisk`).
+//!
+//! The variants from `Outvoted` to `Undecided` concern *registers*, the keys of linearizable buckets. One replica, the
+//! *leader*, runs all requests on a register for a numbered term, its *round*. Before that, a majority of the replicas
+//! must *promise* the round, which means that they refuse the writes of earlier rounds.
 
 use std::fs;
 use std::io;
@@ -18,7 +22,8 @@ use crate::versions::{CausalContext, Citations, ETag, Round};
 #[derive(Clone, Debug, thiserror::Error, PartialEq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StoreError {
-    /// `context`, and the receipts in `citations`, are what the client needs for a write that replaces the siblings.
+    /// `context` and `citations` go into the client's next context, so that its next write replaces the siblings. The
+    /// citations name the requests that wrote them, so that late retries of those requests are replaced too.
     #[error(
         "{count} siblings would remain, which is more than {max} or too much data; write with the context to resolve \
          them"
@@ -28,6 +33,7 @@ pub enum StoreError {
     ConditionFailed { etag: Option<ETag>, context: CausalContext, citations: Citations },
     #[error(transparent)]
     Document(#[from] DocumentError),
+    /// This replica lacks versions that the call needs. For a write, the coordinator fetches them and tries again.
     #[error(
         "the write needs the other replicas' versions of the key, up to at least this context; nothing was written"
     )]
@@ -49,17 +55,20 @@ pub enum StoreError {
          lead"
     )]
     UnknownTime,
-    /// The caller asked for a call that does not block. It repeats the call on a thread that may.
+    /// The caller asked for a call that does not block. The caller then repeats the call on a thread that may block.
     #[error("the call would have to wait for the disk, which it must not; nothing was done")]
     NeedsDisk,
+    /// The key's partition is moving or has moved. The coordinator must choose the replicas again, by another topology.
     #[error("the operation was planned with a topology too old or too new for its partition; nothing was done")]
     Moved,
+    /// The request does not fit the bucket's properties on this node, as happens while the bucket's mode changes. The
+    /// *generation* counts those changes, and a *fenced* bucket pauses its requests during one.
     #[error("the bucket is fenced, or has another mode or generation here; nothing was written")]
     OtherGeneration,
-    /// A replica *promises* a round (a term) to the leader of a register, and then refuses the writes of earlier
-    /// rounds.
+    /// This replica has promised a later round than that of the sender, which is thus an outdated leader.
     #[error("this node has promised the later round {}; nothing was written", .0.0)]
     Outvoted(Round),
+    /// This replica must first promise the sender's round. The call can then be repeated.
     #[error("this node has not promised the leader's round yet; nothing was written")]
     NotPromised,
     /// The lease of another leader may still last for this long, so this node cannot promise a new round yet.
@@ -67,23 +76,29 @@ pub enum StoreError {
     Leased(Duration),
     #[error("this node is not the key's current leader; it has promised round {}; nothing was written", .0.0)]
     NotLeader(Round),
-    /// A leader cannot rely on its own copy of a register until it has asked a majority for the key in its round.
+    /// The leader's copy of the register may be outdated, because an earlier leader may have written to the other
+    /// replicas only. The caller reads the key from a majority, and repeats the call with the result. `digest` is the
+    /// checksum of the leader's copy, if it has one, for comparison with theirs.
     #[error("this node has not touched the key in its current round; ask a majority first")]
     FirstTouch { round: Round, digest: Option<u64> },
+    /// A repair has brought a new version of a register. Only the leader can tell whether that version is valid.
     #[error("it is unknown whether a majority has this version of the register; read the key instead")]
     Undecided,
+    /// The request may be a retry, but the key has dropped the record by which it would recognise the first attempt.
     #[error("an earlier attempt of the request may have been applied, and its outcome is no longer known")]
     OutcomeForgotten,
+    /// A *line* is one operation of a batch. This one has arrived too late, and would be applied out of order.
     #[error("a later line of the same batch has taken effect; nothing was written")]
     Overtaken,
-    /// The incoming object is so old that every replica had seen its writes, and it may have been replaced since. This
-    /// node is still copying the rows that would show that.
+    /// Rare: the incoming object is so old that every replica had seen its writes, so a newer write may have replaced
+    /// it long ago. This node is still copying the partition, and may not have that newer write yet.
     #[error("the object may have been replaced; this node cannot tell until it has copied the partition")]
     Late,
     #[error("the caller gave up while it waited for this node's disk; nothing was written")]
     GivenUp,
     #[error("the object cannot be decoded: {0}")]
     Envelope(#[from] crate::versions::EnvelopeError),
+    /// `Store::begin` has not been called yet.
     #[error("the node is not serving yet, because its start has not been verified; nothing was written")]
     NotBegun,
     #[error(transparent)]

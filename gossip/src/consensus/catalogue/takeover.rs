@@ -5,9 +5,13 @@
 //! merges them, and proposes the result in one or more editions. The catalogue replaces the registries only once it has
 //! the entries of every member (G24).
 //!
-//! An *edition* is one decided version of the catalogue, and a `DraftEdition` is the next edition while it is being built. A
-//! registry `Entry` has a name, a version that is based on its writer's clock, and a value. The value is `None` if the
-//! entry was deleted, as when a token is revoked.
+//! An *edition* is one decided version of the catalogue, and a `DraftEdition` is the next one while it is being built.
+//! A registry `Entry` has a name, a version that is based on its writer's clock, and a value. The value is `None` if
+//! the entry was deleted, as when a token is revoked.
+//!
+//! For example, n1 has a token at version 5, and n2 has its revocation at version 8. The voter sends `requests`, and
+//! passes each response to `on_page`, which keeps the revocation. Once `requests` returns nothing, all registries are
+//! here, and the voter calls `fill` for each edition until one is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +51,7 @@ impl Takeover {
 
     /// The request for a member's next page. `None` once the member has sent all.
     fn next_request(&self, member: NodeId) -> Option<CatalogueRequest> {
+        // The empty name asks for the first page.
         let after = match self.progress.get(&member) {
             None => String::new(),
             Some(DownloadProgress::UpTo(name)) => name.clone(),
@@ -96,10 +101,11 @@ impl Takeover {
         }
     }
 
-    /// Orders the entries with one name. A prevailing entry wins, and otherwise the highest version.
+    /// Orders the entries with one name. An entry that `prevails` selects wins, and otherwise the highest version. The
+    /// value only breaks ties.
     ///
-    /// A version is accepted even if its writer's clock was far ahead. So the revocation of a token always wins: the
-    /// node that revoked the token had its entry, and chose a higher version.
+    /// No version is rejected for being far in the future. So even with wrong clocks, a revocation wins over its token:
+    /// the node that revoked the token had the token's entry, and chose a higher version.
     fn rank<'a>(&self, entry: &'a Entry) -> (bool, EntryVersion, Option<&'a str>) {
         let mut prevails = (self.prevails)(entry);
         if mutant("takes over the latest mode") {
@@ -108,8 +114,10 @@ impl Takeover {
         (prevails, entry.version, entry.value.as_deref())
     }
 
-    /// Writes the merged entries that the draft lacks into it, as many as fit. If all of them fit, the edition is
+    /// Writes the merged entries that differ from the draft into it, as many as fit. If all of them fit, the edition is
     /// marked *complete*, which ends the import. Otherwise a later edition takes the rest.
+    ///
+    /// Call this only once every member has sent its whole registry.
     pub(super) fn fill(&self, draft: &mut DraftEdition<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();

@@ -7,6 +7,13 @@
 //! phase times out or another proposer has a higher ballot, the proposer pauses for a random time and then starts a new
 //! ballot.
 //!
+//! A ballot's number is a *round* and the proposer's id. For example, with the voters A, B and C:
+//!
+//! 1. n1 sends `Prepare` in round 4. A has promised round 6 to another proposer, and responds `Outbid`.
+//! 2. n1 pauses, and sends `Prepare` in round 7. This is its second ballot, so `ballot_count` is 2.
+//! 3. A and B promise. Neither has accepted a value, so n1 sends `Accept` with its own.
+//! 4. A and B accept, and the value is decided.
+//!
 //! A proposer can instead run a *recovery*, for a cluster that has lost a majority of its voters. A recovery has no
 //! ballots. Its value is decided once all remaining members, the *survivors*, have agreed (G16).
 
@@ -38,7 +45,7 @@ pub(super) struct Proposer<T> {
     value: T,
     /// The current ballot.
     ballot: Ballot,
-    /// The number of ballots so far.
+    /// The number of ballots that this proposal has begun. It scales the timeouts and pauses.
     ballot_count: u32,
     /// The highest round that this proposal has used or seen.
     round: u64,
@@ -57,7 +64,8 @@ pub(super) struct Proposer<T> {
 enum Phase<T> {
     /// The next ballot begins at the deadline.
     Pause,
-    /// Phase 1. Of the values that the voters in `promised` had accepted, `accepted` has the highest ballot.
+    /// Phase 1. `promised` has the voters that have promised this ballot. `accepted` is the value with the highest
+    /// ballot that any of them had accepted earlier.
     Prepare { promised: BTreeSet<NodeId>, accepted: Option<(Ballot, T)> },
     /// Phase 2. The voters in `accepted` have accepted `value`.
     Accept { value: T, accepted: BTreeSet<NodeId> },
@@ -94,7 +102,7 @@ impl<T: Decided> Proposer<T> {
         self.send(survivors);
     }
 
-    /// The position of the value whose successor is to be decided.
+    /// The position of `known` in the chain. Requests carry it, to say whose successor they are about.
     pub(super) fn after(&self) -> Position {
         self.known.position()
     }
@@ -110,13 +118,16 @@ impl<T: Decided> Proposer<T> {
     }
 
     /// The position of `known`, if it is certain that no successor had been decided when this proposal began. That is
-    /// certain once a majority has promised a ballot without having accepted any value. A node that may have forgotten
-    /// votes needs this, to recognise a value that was decided after its start.
+    /// certain once a majority has promised a ballot without having accepted any value.
+    ///
+    /// Only a voter that may have forgotten its votes needs this. If value 7 had no successor after the voter's start,
+    /// then voting on 9 began later still. So the voter cannot have forgotten a vote on 9, and may vote again from
+    /// there.
     pub(super) fn without_successor(&self) -> Option<Position> {
         if self.found_no_successor { Some(self.after()) } else { None }
     }
 
-    /// Takes the requests to send.
+    /// Removes and returns the requests to send.
     pub(super) fn take_requests(&mut self) -> Vec<(NodeId, DecisionRequest<T>)> {
         std::mem::take(&mut self.requests)
     }
@@ -136,7 +147,8 @@ impl<T: Decided> Proposer<T> {
         None
     }
 
-    /// Takes the response of `from` to one of the requests. Returns the value once it is decided.
+    /// Handles the response of `from` to `request`. Returns the successor once it is decided. That can be another
+    /// proposer's value, if a voter had already accepted it.
     pub(super) fn reply(
         &mut self,
         from: NodeId,
@@ -171,7 +183,7 @@ impl<T: Decided> Proposer<T> {
         }
     }
 
-    /// Takes a vote in the current ballot. Returns the value once it is decided.
+    /// Handles a vote in the current ballot. Returns the value once it is decided.
     fn on_vote(&mut self, from: NodeId, vote: DecisionResponse<T>, now: Duration) -> Option<T> {
         match vote {
             DecisionResponse::Promised(accepted) => self.on_promised(from, accepted, now),

@@ -5,10 +5,11 @@
 //! 2. The check of the access token adds the sender, and the handler adds the body ([`note_body`]).
 //! 3. The router sets the status of the response, and drops the note, which writes the entry.
 //!
-//! Requests from *strangers*, clients without an administrator's rights, go to a file of their own. The log has a
-//! limited size, so they could otherwise push out the entries of administrators.
+//! The log has two files of limited size. Requests from *strangers*, clients without an administrator's rights, go to a
+//! file of their own, so that a flood of them cannot push out the entries of administrators.
 //!
-//! A request's *sender* is its access token, with the token's name and its *grant* of scopes.
+//! A request's *sender* is its valid access token: the token's name, and its scopes (`grant`). There is no sender if
+//! the token is missing or invalid, or if the cluster requires no tokens.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -38,8 +39,8 @@ pub(crate) enum Audit {
     Read,
     /// A *page* of a backup: one of the many requests with which a backup reads the data, piece by piece.
     Page,
-    /// A delete of many keys. Its handler writes the entry, with the number of keys. It is recorded here only if its
-    /// access token is refused.
+    /// A delete of a range of keys. Its handler writes the entry, with the number of keys. This file records it only if
+    /// its access token is refused, with a 401 or a 403.
     Range,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct AuditedRequest {
 }
 
 impl AuditedRequest {
-    /// Attaches the extension to a request, if its route is audited. Other requests are spared the allocations.
+    /// Attaches the extension to a request, if its route is audited and the client's address is known.
     pub(crate) fn begin<B>(request: &mut Request<B>, client: Option<SocketAddr>, kind: Audit) {
         if kind == Audit::No {
             return;
@@ -118,6 +119,7 @@ impl AuditNote<'_> {
         let sender = self.request.sender();
         match self.request.kind {
             Audit::No => false,
+            // Changes are recorded even if they were refused. Reads and pages are recorded only with a valid token.
             Audit::Change | Audit::Token => true,
             Audit::Read => sender.is_some(),
             // A backup has thousands of pages, so only one a minute is recorded.
@@ -133,6 +135,7 @@ impl AuditNote<'_> {
         }
 
         let Some(sender) = self.request.sender() else { return AuditFileKind::Strangers };
+        // The token is valid, but does not allow this request.
         if self.status == Some(403) {
             return AuditFileKind::Strangers;
         }

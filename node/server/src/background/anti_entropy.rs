@@ -3,14 +3,19 @@
 //! In a *round* (or *exchange*), two nodes that share keys compare their Merkle trees and send each other what differs.
 //! The crate `rondo_antientropy` has the state machines, and this module provides the I/O.
 //!
-//! This file has the shared state and the scheduling loop, [`AntiEntropy::run`]. `anti_entropy/rounds.rs` runs a single
-//! round, and `anti_entropy/answers.rs` is the other side of it. Refills, transfers, drains and reaping use the same
-//! [`AntiEntropy`] for their own rounds and requests.
+//! This file has the shared state, and starts three kinds of round:
+//!
+//! | Kind | Started by | Purpose |
+//! |---|---|---|
+//! | scheduled | [`AntiEntropy::run`] | Routine repair. It may leave some differences to the next round. |
+//! | complete | `run_complete_round` | Gets all that the peer has in some partitions, for reaping and backups. |
+//! | refill | `refill_from` | A complete round for a node that may have lost rows. |
+//!
+//! Each passes its state machine to `run_round` in a submodule, which runs it to the end. Other submodules respond to
+//! the rounds of peers.
 //!
 //! All threads of a node share one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on
 //! blocking threads.
-//!
-//! Rounds move rows in batches called *pages*, and a throttle pauses between pages to protect clients.
 
 mod answers;
 mod backlogs;
@@ -73,11 +78,12 @@ pub struct AntiEntropy {
     latencies: ClientLatencies,
     /// Decides when the next round with each peer is due.
     schedule: Mutex<Schedule>,
-    /// Tracks which replicas are behind.
+    /// Tracks which replicas are behind, that is, up but missing writes. The cluster status and drains use this.
     backlogs: Mutex<Backlogs>,
     /// Detects the peers with which much data is moving, so that other rounds do not send the same rows.
     large_repairs: LargeRepairs,
-    /// The throttle of all background work on this node. It lengthens its pauses when client latencies rise.
+    /// The throttle of all background work on this node. It pauses between batches of rows, and for longer when client
+    /// latencies rise.
     pub(crate) pace: Arc<BackgroundThrottle>,
     /// Wakes the scheduling loop when a round becomes due earlier than planned.
     schedule_changed: Notify,
@@ -90,13 +96,14 @@ pub struct AntiEntropy {
     complete_rounds: Mutex<BTreeMap<NodeId, LastCompleteRound>>,
     /// The runtime of the control thread, which owns all connections for background work.
     pub(crate) control: tokio::runtime::Handle,
-    /// Coordinates requests for the keys of linearizable buckets.
+    /// Sends requests to the leaders of linearizable keys. A round must not simply copy a version of such a key,
+    /// because a majority may never have accepted it. The key's leader decides instead.
     registers: OnceLock<Arc<Driver>>,
 }
 
 /// What a complete round leaves for the next one with the same peer.
 struct LastCompleteRound {
-    /// The [configuration](AntiEntropy::configuration) for which `pair_state` is valid.
+    /// The hash of the topology's epoch and the buckets' N at that round. `pair_state` is valid only while it lasts.
     configuration: u64,
     /// Where the next round begins, and the differences that it can ignore because only one node stores those keys.
     pair_state: PairState,
@@ -191,6 +198,7 @@ impl AntiEntropy {
 
             if let Some(view) = self.membership.now().view.clone() {
                 self.start_due_rounds(&view, now, &worker);
+                // Tells `backlogs` which of the writes that this node has coordinated other replicas still lack.
                 self.note_missed_writes(&view);
             }
 
@@ -213,6 +221,7 @@ impl AntiEntropy {
             let view = view.clone();
 
             rondo_host::spawn(worker.work(async move {
+                // `pair` has the partitions that both nodes should hold, and this node's data.
                 let options = anti_entropy.options.clone();
                 let outcome =
                     anti_entropy.run_round(&view, peer, move |pair| RepairRound::new(pair, pair_state, &options)).await;
@@ -230,7 +239,7 @@ impl AntiEntropy {
         self.membership.now().view.clone()
     }
 
-    /// The largest N of any bucket.
+    /// The largest replication factor of any bucket.
     pub(crate) fn n_max(&self) -> ReplicationFactor {
         self.buckets.n_max()
     }
@@ -260,8 +269,8 @@ impl AntiEntropy {
         schedule.set_distances(view.distances());
     }
 
-    /// Tells the schedule that rows which this node has missed are arriving, as hints or in a round. The schedule may
-    /// then postpone other rounds that would fetch the same rows.
+    /// Tells the schedule that rows which this node has missed are arriving. `supply` says how: as hints or in a round.
+    /// The schedule may then postpone other rounds that would fetch the same rows.
     pub(crate) fn on_rows(&self, supply: CatchUpMethod) {
         self.schedule.lock().on_rows(supply, self.clock.now());
     }
@@ -278,6 +287,7 @@ impl AntiEntropy {
         self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
 
         if outcome.keys_differing > 0 {
+            // `reached` only counts events for the simulator.
             reached("exchanges that found differences");
             if outcome.succeeded {
                 for _ in 0..outcome.keys_differing {
@@ -292,6 +302,7 @@ impl AntiEntropy {
         }
 
         if outcome.succeeded {
+            // This ends the backlog with the peer, unless the round has left differences to the next one.
             self.backlogs.lock().on_round_succeeded(peer, !outcome.has_left_differences);
         }
 
@@ -305,9 +316,9 @@ impl AntiEntropy {
         Some(Refill::new(&self.store, &view, self.buckets.n_max()))
     }
 
-    /// Whether other members may have decided on a different topology than this node, as voters that were restored from
-    /// old disks can. A refill has to wait then, because it would let this node count in a majority that competes with
-    /// theirs (G26).
+    /// Whether other members may have decided on a different topology than this node. That is rare: it can happen after
+    /// voters were restored from old disks. A refill has to wait then, because afterwards this node would count in
+    /// quorums again, and could complete a majority that competes with theirs (G26).
     pub(crate) fn may_have_forked(&self) -> bool {
         self.membership.now().may_have_forked
     }
@@ -333,8 +344,8 @@ impl AntiEntropy {
         partitions: Vec<PartitionId>,
     ) -> Option<PartitionSyncStatus> {
         let view = self.membership.now().view.clone()?;
-        // While the partitions are moving, a source in another region must first have installed that move. Until then
-        // it can acknowledge writes that the refill would miss.
+        // Rare: the partitions are moving, and the source is in another region. Until it has installed the topology
+        // with that move, it can acknowledge writes that the refill would miss. In all other cases, this is true.
         if !self.source_has_installed_moves(&view, source, &partitions).await {
             return None;
         }
@@ -351,6 +362,7 @@ impl AntiEntropy {
         let view = self.view()?;
         let configuration = self.configuration(&view);
 
+        // Takes what the last round with this peer has left, unless the topology or some N has changed since.
         let last_round = {
             let mut rounds = self.complete_rounds.lock();
             rounds.retain(|_, round| round.configuration == configuration);
@@ -368,7 +380,7 @@ impl AntiEntropy {
         Some(outcome)
     }
 
-    /// The peers with which a page of a repair has been in flight for a long time.
+    /// The peers with which a batch of rows has been in flight for a long time.
     pub(crate) fn slow_repairs(&self) -> Vec<NodeId> {
         self.large_repairs.slow_peers(self.clock.now())
     }
@@ -392,7 +404,8 @@ impl AntiEntropy {
         };
         self.schedule_changed.notify_one();
 
-        // In each pair, only the node with the smaller id starts exchanges. Where that is the peer, it is asked to.
+        // In each pair, only the node with the smaller id starts exchanges. `initiating_peers` are the live peers with
+        // a smaller id than this node, so they have to be asked.
         for peer in initiating_peers {
             let anti_entropy = self.clone();
             rondo_host::spawn(async move { anti_entropy.ask(peer, &AntiEntropyRequest::StartExchange).await });

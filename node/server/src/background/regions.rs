@@ -1,9 +1,11 @@
 //! Polls the regions, to know which of them this node can reach, and which buckets have data in each. Health checks,
 //! the status and backups read the results.
 //!
-//! Gossip tells neither: it does not carry that list, and it considers a member up as long as a third region can reach
-//! it. So once a second, this node polls one member of each region for its *holdings*, the names of the buckets on its
-//! disk. A cluster without regions does not poll.
+//! Gossip tells neither. It does not say which buckets have data, and it considers a member up even if only a third
+//! region can reach it. So once a second, this node asks members of each region, its own too, for their *holdings*: the
+//! names of the buckets on their disks. Usually it asks one member per region, in turns.
+//!
+//! A cluster without regions does not poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,11 +51,14 @@ impl KnownData {
         self.0.values().flat_map(|holdings| &holdings.buckets).map(String::as_str).collect()
     }
 
-    /// Whether [`buckets`](Self::buckets) has every bucket with data, among the buckets whose replicas are placed as
-    /// `quorums` says. For that, at least half of each partition's replicas must have reported a complete list, because
-    /// every majority that has stored a write then includes one of them.
+    /// Whether [`buckets`](Self::buckets) is sure to name every bucket that has data. The answer applies to the buckets
+    /// whose replicas are placed as `quorums` says.
+    ///
+    /// At least half of each partition's replicas must have reported a complete list. With the replicas A, B and C, the
+    /// lists of A and B suffice: a write is on a majority, so one of those two names its bucket.
     pub(crate) fn covers(&self, view: &View, quorums: Quorums) -> bool {
         view.partitions().all().all(|partition| {
+            // These are the partition's replicas. During a move, they are the set that reads ask.
             let replicas = quorums.placement(view, partition).read_set();
             let complete_lists = replicas.iter().filter(|replica| self.has_complete_list(**replica)).count();
             2 * complete_lists >= replicas.len()
@@ -127,7 +132,8 @@ impl RegionWatch {
         });
         let responses = BTreeMap::from_iter(requests.join_all().await.into_iter().flatten());
 
-        // An earlier release sends an empty response, which still shows that its region is reachable.
+        // A response has no holdings if the member has not read its own yet, or runs an earlier release. It still shows
+        // that the region is reachable.
         let reported = responses.iter().filter_map(|(node, response)| {
             let holdings = decode::<Option<Holdings>>(response).flatten()?;
             Some((*node, holdings))

@@ -4,7 +4,9 @@
 //! [`Audience`], the client that asks, and leaves out the names of the buckets, keys and access tokens that this client
 //! may not see.
 //!
-//! The main function is one table, with the problems in about the order of their declaration.
+//! The main function is one table, with the problems in about the order of their declaration. Names are hidden in two
+//! ways. A problem about a key, an index, a group or an access token is replaced as a whole, before the table. A
+//! problem that names only buckets is reworded in its own row.
 
 use std::fmt;
 use std::time::Duration;
@@ -41,6 +43,7 @@ impl Problem {
             Self::NoReport { member } => format!("{member} is not responding"),
             Self::AwaitsRefill { member } => format!("{member} is waiting for a refill"),
             Self::UnderReplicated => "some partitions are not fully replicated yet".into(),
+            // For example: "3 of 256 partitions of bucket carts cannot be written in eu". No `sites` means everywhere.
             Self::NoQuorum { buckets, shortage, failing, partitions, sites } => {
                 let partitions = counted(partitions, "partition", "partitions");
                 let buckets = bucket_set_in_words(buckets, audience);
@@ -63,6 +66,7 @@ impl Problem {
                 };
                 format!("bucket {bucket} refuses requests while it is being converted: {progress}{wait}")
             }
+            // `room` is the most replicas that a key can have, and prints as "2 members" or "2 replica slots".
             Self::DefaultNTooHigh { n, room } => format!("n is {n}, but the cluster has only {room}"),
             Self::BucketNTooHigh { bucket, room, .. } if is_hidden(bucket) => {
                 format!("{HIDDEN_BUCKET} wants more replicas, but the cluster has only {room}")
@@ -107,6 +111,7 @@ impl Problem {
 
             Self::DiskAlmostFull { member, .. } => format!("the disk of {member} is almost full"),
             Self::DiskFull { member } => format!("the disk of {member} has a problem: {}", StoreStatus::DISK_FULL),
+            // `missing` is a member and the disk space that it lacks.
             Self::RepairsPaused { missing } => format!(
                 "{} has paused repairs and hints to keep disk space for clients: it needs at least {} more",
                 missing.member,
@@ -174,8 +179,8 @@ impl Problem {
                 format!("{member} keeps {documents} ({:.1} MB) while {down} is down", *bytes as f64 / 1e6)
             }
 
-            // Releases up to 0.5.0 parse these four sentences. They take the word after the last " in bucket " as the
-            // bucket, and use it to decide who may see the sentence.
+            // Releases up to 0.5.0 parse the next four sentences, so keep their form. Those releases take the word
+            // after the last " in bucket " as the bucket, and use it to decide who may see the sentence.
             Self::LargeKey { member, bucket, key, mebibytes } => {
                 format!("the versions of key {key:?} in bucket {bucket} take more than {mebibytes} MiB on {member}")
             }
@@ -315,6 +320,7 @@ pub(crate) fn delay_in_words(member: &str, delay: ReapingDelay) -> String {
 /// Which writes a member lacks, and whether it is catching up.
 fn backlog_in_words(behind: &Behind) -> String {
     let writes = match behind.writes {
+        // 0 means that the number is unknown.
         0 => "writes".into(),
         writes => format!("at least {}", counted(writes, "write", "writes")),
     };

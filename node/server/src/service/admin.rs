@@ -4,8 +4,8 @@
 //! [`Admin`] checks what it can locally, such as whether the data would fit on the disks, and passes the request on to
 //! the membership task. The `plan` methods compute the effects of a request without making it.
 //!
-//! A *transfer* copies a partition to a new replica. A *forecast* estimates how much each member's disk would grow,
-//! from counts of the stored data that are either taken now (`CountFreshness::Fresh`) or reused (`CountFreshness::Recent`).
+//! A *transfer* copies a partition to a new replica. The *view* is this node's topology together with the liveness of
+//! the members. It is `None` until the node serves requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +54,8 @@ pub struct Admin {
 
 impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
-    /// event history.
+    /// event history. With `SpaceCheck::Ignore`, the change begins even if its data would not fit, and its transfers
+    /// wait for room.
     pub async fn request_change(&self, change: Change, by: String, space: SpaceCheck) -> Result<(), ChangeError> {
         // `stay` cancels a leave, so it is the way out of one that has stalled. It needs no check of the disk space,
         // because the member only gets back the data that it held before the leave.
@@ -64,7 +65,7 @@ impl Admin {
         if checks_space
             && let Err(does_not_fit) = self.check_space(ProposedMove::of_members(vec![change.clone()])).await
         {
-            // If the change is refused for another reason too, report that one, because more space would not help.
+            // If `allowed_plan` refuses the change too, report that reason instead, because more space would not help.
             let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
             self.allowed_plan(&view, &[change])?;
             return Err(does_not_fit.into());
@@ -78,6 +79,7 @@ impl Admin {
         let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
         let Plan { nodes } = self.allowed_plan(&view, changes)?;
 
+        // The forecast estimates how much each member's disk would grow. `Fresh` has the stored data counted anew.
         let proposal = ProposedMove::of_members(changes.into());
         let forecast = self.forecaster.forecast(&view, proposal, CountFreshness::Fresh).await;
         Ok(MovePlan { nodes, growth: forecast.members })
@@ -94,7 +96,8 @@ impl Admin {
             check_liveness(view, change)?;
         }
         for change in changes {
-            // Nor may the changes together give up a majority of any partition's replicas.
+            // The member that `change` gives up, together with those that the other `changes` give up, must not be a
+            // majority of any partition's replicas. Acknowledged writes could be lost then.
             view.topology().check_majorities(changes, change, &factors)?;
         }
 
@@ -121,8 +124,10 @@ impl Admin {
 
     /// Computes what would be lost if the cluster went on without these members. Changes nothing.
     pub fn plan_recovery(&self, lost: &BTreeSet<NodeId>) -> Result<Recovery, RecoverRefused> {
+        // `Interrupted` also stands for a node that does not serve yet.
         let view = self.membership.now().view.clone().ok_or(RecoverRefused::Interrupted)?;
         let is_down = |node| view.liveness(node) == Liveness::Down;
+        // The remaining members. This fails if one of `lost` is not down, or is no member.
         let survivors = survivors(view.topology(), lost, is_down)?;
         // The 0 stands in for the random id of a real recovery.
         Ok(view.topology().recover(&survivors, 0)?)
@@ -135,8 +140,8 @@ impl Admin {
         self.membership.recover(lost, by).await
     }
 
-    /// Holds an upgrade, which keeps the cluster version from rising, or finishes it. The command is durable when this
-    /// returns.
+    /// Passes on an operator's command to keep the cluster version from rising, or to finish the upgrade. The command
+    /// is durable when this returns.
     pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
         tracing::info!(?command, by, "an operator sent an upgrade command");
         self.membership.command_upgrade(command).await

@@ -5,8 +5,12 @@
 //! the rows that were there before the quota, and corrects what a crash or a failed write has left wrong. The sizes are
 //! [`saved`] for the next start.
 //!
-//! A report has only the sizes that have changed since the previous one. For that the table has a *stamp*, a number
-//! that rises with each report, and each bucket remembers the stamp at its last change.
+//! A report has only the sizes that have changed since the requester's previous one. For that, the table has a *stamp*,
+//! a number that rises with each report:
+//!
+//! 1. A report for n2 raises the stamp to 11, and returns `next: 11`.
+//! 2. A write to the bucket `carts` records the current stamp there: `changed = 11`.
+//! 3. n2 asks again with `since = 11`. It gets `carts`, but no bucket whose `changed` is 10 or less.
 
 mod count;
 mod saved;
@@ -57,7 +61,7 @@ impl Footprint {
 pub struct SizeReport {
     /// Bytes by bucket.
     pub sizes: BTreeMap<String, u64>,
-    /// Whether it has all buckets, changed or not.
+    /// Whether the report has all buckets with a quota, changed or not.
     pub is_whole: bool,
     /// The stamp to pass as `since` for the next [report](QuotaSizes::report).
     pub next: u64,
@@ -98,7 +102,7 @@ pub(in crate::store) struct SizeTable {
     buckets_changed: Mutex<u64>,
     /// The buckets whose saved sizes are to be removed.
     dropped: Mutex<Vec<String>>,
-    /// The state of the background count.
+    /// The state of the background scan that measures the buckets, one partition at a time. It is not a number.
     counter: count::Counter,
 }
 
@@ -143,7 +147,7 @@ impl QuotaSizes<'_> {
         *buckets_changed = table.stamp.load(Ordering::SeqCst);
 
         if needs_count {
-            // Has the background count go through all partitions again.
+            // Makes the background count scan all partitions again.
             table.counter.request_round();
         }
     }
@@ -159,8 +163,9 @@ impl QuotaSizes<'_> {
         let buckets_changed = self.table.buckets_changed.lock();
         let next = self.table.stamp.fetch_add(1, Ordering::SeqCst) + 1;
 
-        // Report all buckets if the set of buckets has changed since the last report, or if `since` did not come from
-        // this process.
+        // The report is whole in two cases. Either `since` is no later than the last change of the set of buckets,
+        // which includes 0 and the stamps of an earlier process. Or it is so high that this process cannot have issued
+        // it.
         let is_whole = since <= *buckets_changed || since >= next;
 
         let mut sizes = BTreeMap::new();
@@ -176,8 +181,8 @@ impl QuotaSizes<'_> {
 }
 
 impl BucketState {
-    /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write counted
-    /// as in flight, so that the background count can wait for it.
+    /// Notes that the envelope of a key goes from `before` to `after` bytes, where 0 means no row. The key must be
+    /// locked, and the write counted as in flight, so that the background count can wait for it.
     pub(in crate::store) fn note_size(
         &self,
         serving: &OnceLock<ServingState>,
@@ -191,15 +196,16 @@ impl BucketState {
         }
         let tallies = self.sizes.tallies.load();
         let Some(bucket) = tallies.get(key.bucket()) else { return };
+        // `serving` tells how the ring is partitioned. It is unset only while the node starts.
         let Some(serving) = serving.get() else { return };
 
         let partition = serving.trees.partitions().partition_of(key.token());
         let before = bucket.footprint.bytes(key, before);
         let after = bucket.footprint.bytes(key, after);
 
-        // If the background count is going through this partition, `note_write` tells it of the write and returns its
-        // lock. Holding that lock keeps the count from ending before the next line has run. Otherwise the count would
-        // set the size to a total that includes this write, and `change_size` would add the write a second time.
+        // Rare: the background count is scanning this partition. `note_write` then tells it of the write, and returns
+        // its lock, which keeps the count from ending before `change_size` has run. Otherwise the count would set the
+        // size to a total that includes this write, and `change_size` would add the write a second time.
         let _count_lock = self.sizes.counter.note_write(partition, key, before, after);
         self.sizes.change_size(clock, &bucket.tally, partition, |bytes| (bytes + after).saturating_sub(before));
     }

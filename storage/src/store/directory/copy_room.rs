@@ -4,6 +4,9 @@
 //! Clients may write until the free space falls to the *reserve* (`disk_space.rs`). Copies stop earlier, at a *margin*
 //! above the reserve. So a move that does not fit stalls, and clients keep writing.
 //!
+//! The *room* is what copies may still add. With 80 GB of data and 20 GB free, the default margin is 5 GB. If the
+//! reserve is 2 GB, the room is 20 - 2 - 5 = 13 GB.
+//!
 //! The store calls [`CopyRoom::measure`] once a second, and [`CopyRoom::take`] before each copy.
 
 use parking_lot::Mutex;
@@ -11,7 +14,8 @@ use parking_lot::Mutex;
 /// The default margin is 1/20 of what the node could store: its data plus the free space. Other programs' files do not
 /// count, so a node that shares a large file system does not pause its repairs while it has ample room.
 const MARGIN_SHARE: u64 = 20;
-/// A row can be in the commit log and in a table at the same time, so it takes twice its size.
+/// The factor between a row's size and the room that it takes, because it can be in the commit log and in a table at
+/// the same time. This is unrelated to the *copies* of the header.
 const COPIES_PER_ROW: u64 = 2;
 /// A refusal is forgotten after this many measurements, because the work may have been cancelled.
 const REFUSAL_MEASUREMENTS: u8 = 60;
@@ -117,7 +121,8 @@ impl CopyRoom {
         true
     }
 
-    /// The room, now that the node's data has this size. See [`DiskFigures::copy_room_bytes`].
+    /// The current room: the last measurement, less what the node's data has grown since then to reach `data_bytes`.
+    /// That growth includes clients' writes, unlike `taken_bytes`. `None` without a measurement.
     pub(in crate::store) fn bytes(&self, data_bytes: u64) -> Option<i64> {
         let state = self.state.lock();
 
@@ -128,7 +133,8 @@ impl CopyRoom {
         Some(state.measured_bytes?.saturating_sub(signed(grown_bytes)))
     }
 
-    /// Whether a copy was refused lately, and would be refused again after the next measurement.
+    /// Whether a copy was refused in about the last minute, and is larger than all the measured room. A copy that
+    /// failed only because of `taken_bytes` does not count, because the next measurement resets that.
     pub(in crate::store) fn are_copies_paused(&self) -> bool {
         let state = self.state.lock();
         match (&state.refusal, state.measured_bytes) {

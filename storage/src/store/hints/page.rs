@@ -1,10 +1,17 @@
 //! Reads stored hints: page by page for hinted handoff, by key for a sloppy read, and by range of tokens for a listing.
 //!
-//! The rows of hints are sorted by their target, the node that they are kept for, and then by key. So the hints for one
-//! target are one range, whereas the hints for one key take a look-up for each target.
+//! A hint's *target* is the node that it is kept for. The hint's row key is the target followed by the object's row
+//! key:
 //!
-//! `Hints` is the store's handle for hints. Its `account` counts the hints of each target in memory. It is not
-//! *certain* while some hints are damaged, and may then lack targets.
+//! ```text
+//! target | token | bucket | key
+//!          `-- object's row key
+//! ```
+//!
+//! So the hints for one target are one range, whereas the hints for one key take a look-up for each target.
+//!
+//! The list of targets comes from `self.account`, which counts each target's hints in memory. While some hints are
+//! damaged, that list may be incomplete, and `is_certain` is false.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, Token};
@@ -16,8 +23,11 @@ use crate::store::{Hints, StoreError, StoredKey};
 use crate::versions::Object;
 
 impl Hints<'_> {
-    /// Returns the hints for a node that follow the row key `after`. The page ends at `rows_max` hints or once it has
-    /// `bytes_max` bytes.
+    /// Returns the hints for `target` whose objects' row keys are above `after`. That is the `last` of the previous
+    /// page, or `None` for the first page.
+    ///
+    /// The page ends at `rows_max` hints or once it has `bytes_max` bytes. It is marked `complete` only if a scan has
+    /// found no further row. A hint that cannot be decoded is skipped, and counted as damage.
     pub fn page(
         &self,
         target: NodeId,
@@ -43,7 +53,7 @@ impl Hints<'_> {
                     break;
                 }
 
-                // The caller continues after the object's row key, which follows the target in the hint's row key.
+                // Cutting off the target leaves the object's row key.
                 page.last = Some(row.slice(size_of::<NodeId>()..));
                 // Appending a zero byte gives the smallest row key after the last one.
                 from = [&row, &[0][..]].concat();
@@ -72,7 +82,8 @@ impl Hints<'_> {
     }
 
     /// Visits the key of each hint between two tokens, both inclusive. A key is visited once for each of its targets.
-    /// Fails if there are more than `max` hints, or if some hints cannot be read.
+    /// Fails with `HintsFull` if there are more than `max` hints, which says nothing about the disk space here. Also
+    /// fails if some hints cannot be read.
     pub(in crate::store) fn visit_keys(
         &self,
         (first, last): (Token, Token),
@@ -104,9 +115,11 @@ impl Hints<'_> {
         Ok(())
     }
 
-    /// Reads the hints for a key, for a request, without those that are still in the engine's queue. Needs one look-up
-    /// for each node that has hints. `planned` is the epoch of the topology with which the coordinator chose the
-    /// replicas. The read fails if the partition has moved since.
+    /// Reads and merges the hints for a key, for a sloppy read. Hints that are still in the engine's write queue are
+    /// not seen.
+    ///
+    /// `planned` is the epoch of the topology with which the coordinator chose the replicas. The read fails if the
+    /// partition has moved since.
     pub fn read(&self, key: &Key, planned: Epoch) -> Result<KeyHints, StoreError> {
         self.core.unless_moved(key, planned, self.stored(key))
     }
@@ -138,6 +151,7 @@ impl Hints<'_> {
         }
 
         let stored = match envelope {
+            // Rare: some hint may exist that cannot be read. The result still has the merge of the others.
             _ if lacks_some => StoredKey::Unknown(envelope),
             Some(envelope) => StoredKey::Found(envelope),
             None => StoredKey::Missing,
