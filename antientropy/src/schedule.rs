@@ -1,13 +1,20 @@
 //! Decides when this node starts an anti-entropy round with each of the nodes that it shares keys with.
 //!
-//! The server calls [`Schedule::next`] to get the peer that is due, runs a round with it (also called an *exchange*),
-//! and reports the outcome. The node with the smaller id starts the rounds of a pair, so the pair never runs two at a
-//! time. The other node can ask it to start one soon.
+//! In a *round*, two nodes compare their Merkle trees and repair the differences. (*Exchange* means the same.) The
+//! server calls [`Schedule::next`] to get the peer that is due, runs a round with it, and reports the outcome. The node
+//! with the smaller id starts the rounds of a pair, so the pair never runs two at a time. The other node can ask it to
+//! start one soon.
 //!
-//! A round is *put off* while it would send rows that are already on their way:
-//! - This node keeps many hints for the peer, and is making progress in delivering them.
-//! - The peer is *far*, which means that its measured round trip is long, and this node is receiving missed rows from
-//!   hints or from another round. A row should cross a long link only once, so far pairs also compare less often.
+//! Usually a pair runs one round per *interval*, the setting `anti_entropy.interval_ms`. A peer is *far* if its
+//! measured round trip is long, and far pairs compare less often.
+//!
+//! A round is *put off* while it would send rows that are already on their way. For example, n3 returns from an outage:
+//!
+//! - n1 has many hints for n3. It puts off their round for as long as the hints keep shrinking.
+//! - n3 is receiving the rows that it has missed, from hints or from a round with its neighbour n2. It puts off its
+//!   round with the far node n4, so that the same rows do not cross the long link too.
+//!
+//! `now`, and every `Duration` that says when something happens, is a time on the node's monotonic clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,10 +74,11 @@ struct Peer {
     alive: bool,
     /// Whether a round with the peer is in progress.
     running: bool,
-    /// When the next round is due.
+    /// When the next round is due, if the peer is near. The method `due()` covers both near and far peers.
     due: Duration,
+    /// Whether the measured round trip to the peer is long.
     is_far: bool,
-    /// If the peer is far, the next round also waits until this time.
+    /// A round with a far peer waits for this time as well as for `due`. It is kept for near peers too, but ignored.
     due_if_far: Duration,
     /// Since when rounds with a far peer are put off because rows arrive in another way.
     put_off_since: Option<Duration>,
@@ -114,7 +122,7 @@ impl Schedule {
         Self { this, options, configuration: 0, peers: BTreeMap::new(), supply: None }
     }
 
-    /// Sets the nodes that share keys with this one, and whether each of them is alive. `configuration` identifies the
+    /// Sets the nodes that share keys with this one, each as `(id, is_alive)`. `configuration` identifies the
     /// layout and the N of all buckets. A node that comes back is compared immediately, unless it is far.
     pub fn set_peers(&mut self, peers: &[(NodeId, bool)], configuration: u64, now: Duration) {
         let has_configuration_changed = self.configuration != configuration;
@@ -139,7 +147,7 @@ impl Schedule {
         }
     }
 
-    /// Sets which peers are far away.
+    /// Sets which peers are far away. `distances` has only the far ones.
     pub fn set_distances(&mut self, distances: &Distances) {
         for (id, peer) in &mut self.peers {
             peer.is_far = distances.contains_key(id);
@@ -157,6 +165,7 @@ impl Schedule {
             let bytes = bytes_for(id);
             let has_progress = peer.hints.is_none_or(|before| bytes < before.bytes);
 
+            // A peer that is down cannot take hints, so the time without progress only counts from its return.
             if bytes < MANY_HINT_BYTES {
                 peer.hints = None;
             } else if has_progress || !peer.alive {
@@ -165,11 +174,14 @@ impl Schedule {
         }
     }
 
-    /// Returns whether an exchange with the node `id` has to wait, whichever side would start it.
+    /// Returns whether a round with the node `id` has to wait, because it would send rows that are on their way.
+    ///
+    /// The server also calls this when that node starts a round, and refuses the round if so. For a far peer, the call
+    /// records when the wait began.
     pub fn puts_off(&mut self, id: NodeId, now: Duration) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
 
-        // The round would send the same rows as the hints that are being delivered.
+        // This node has many hints for the peer, and their delivery has made progress within `PUT_OFF_MAX`.
         if peer.hints.is_some_and(|hints| now < hints.at + PUT_OFF_MAX) {
             return true;
         }
@@ -241,6 +253,8 @@ impl Schedule {
         }
 
         peer.pair_state = outcome.pair_state;
+        // Rare: the keys that the pair shares have changed during the round, so the differences that it has marked as
+        // harmless (`explained`) must be examined again.
         if peer.began_configuration != self.configuration {
             peer.pair_state.explained.clear();
         }
@@ -311,6 +325,15 @@ impl Peer {
         self.initiates && self.alive && !self.running
     }
 
+    /// Sets when the next round is due.
+    ///
+    /// | the round that has ended | pause |
+    /// |---|---|
+    /// | compared everything, and had nothing to repair (usual) | the interval |
+    /// | repaired new differences | none |
+    /// | failed | backoff from `RETRY_AFTER` |
+    /// | is stuck: it repaired the same differences as the one before | backoff from the interval |
+    /// | could not compare every partition | backoff from `RETRY_AFTER`, up to the interval |
     fn schedule_next_round(&mut self, outcome: &RoundOutcome, interval: Duration, now: Duration) {
         let has_repaired = outcome.succeeded && outcome.keys_differing > 0;
         // If a round finds exactly the same differences as the previous one, the previous repair had no effect.
@@ -338,6 +361,7 @@ impl Peer {
         };
         self.due = now + pause;
 
+        // The long pause of a far pair follows only a complete round that had nothing new to repair.
         if outcome.succeeded && !has_progressed && !is_incomplete {
             self.due_if_far = now + interval * FAR_INTERVALS;
         }

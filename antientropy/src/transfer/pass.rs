@@ -1,8 +1,15 @@
 //! Goes through the rows of a partition page by page, leaving out the Merkle leaves that are equal on both nodes.
 //!
-//! Each leaf covers a range of ring tokens, and a [`LeafSpan`] is a run of adjacent leaves. A [`PartitionScan`] is a
-//! cursor over the spans that differ, and [`read`] reads one page at that cursor. A node that copies a partition keeps
-//! the cursor while its source reads the pages. A node that leaves a partition does both itself.
+//! Each leaf covers a range of ring tokens, rows are sorted by token, and a [`LeafSpan`] is a run of adjacent leaves. A
+//! [`PartitionScan`] is a cursor over the spans that differ, and [`read`] reads one page at that cursor. A node that
+//! copies a partition keeps the cursor while its source reads the pages. A node that leaves a partition does both.
+//!
+//! For example, the spans are the leaves 0-3 and 8-9:
+//!
+//! 1. `next_page` returns both spans, and no row to begin after.
+//! 2. `read` finishes the first span, and the page is full at the row `k` of the second. It returns a `RowPage` with
+//!    `spans: 1`, which is the number of finished spans, and `after: k`.
+//! 3. `advance` drops the first span. The next page begins in the leaves 8-9, after `k`.
 
 use std::collections::VecDeque;
 
@@ -13,14 +20,14 @@ use rondo_storage::store::{Store, StoreError};
 use crate::listing::token_of;
 use crate::request::{LeafSpan, ROWS_MAX, RowPage, SPANS_MAX, VALUES_BYTES_MAX, unpacked};
 
-/// Maximum number of scans for one page. The page ends after them, even if it has no rows that are wanted.
+/// Maximum number of reads of the store for one page. The page ends after them, even if it has no rows that are wanted.
 const SCANS_MAX: usize = 64;
 
 /// The part of a partition that is still to be read.
 #[derive(Clone, Debug)]
 pub(super) struct PartitionScan {
     spans: VecDeque<LeafSpan>,
-    /// The last row that is done in the first span.
+    /// The key of the last row that is done in the first span. `None` if that span has not begun.
     after: Option<Bytes>,
     /// The number of leaves in the spans at the start, from which the progress is computed.
     leaves: u64,
@@ -55,7 +62,8 @@ impl PartitionScan {
         (self.spans.iter().take(SPANS_MAX).copied().collect(), self.after.clone())
     }
 
-    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass.
+    /// Moves the cursor past a page. Returns false, and changes nothing, if the page is invalid: it does not move the
+    /// cursor forward, or it claims more spans than are left.
     ///
     /// `page.spans` is the number of spans that the page has finished. `page.after` is the last row that it has read of
     /// the following span.
@@ -121,6 +129,12 @@ impl LeafDigests {
 
 /// Joins the leaves that differ into spans. Leaves that are empty on both nodes cost nothing to read, so they join the
 /// spans beside them. A copy to an empty node is therefore one span.
+///
+/// ```text
+/// ours    5 0 7 4 0 9 2
+/// theirs  6 0 8 4 0 9 3
+/// spans   [---]       ^    the leaves 0-2 and 6; leaf 4 is in a run in which nothing differs
+/// ```
 fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<LeafSpan> {
     let mut leaves = Vec::with_capacity(ours.len());
     for (index, (&ours, theirs)) in (0..).zip(ours.iter().zip(unpacked(theirs))) {
@@ -134,8 +148,10 @@ fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Le
         .collect()
 }
 
-/// Reads the next page of the wanted rows in the spans, beginning after the row `after` in the first span. The page is
-/// as large as `pages` ordinary ones. Also returns the number of rows that were left out because they are damaged.
+/// Reads the next page of the wanted rows in the spans, beginning after the row `after` in the first span. Also returns
+/// the number of rows that were left out because they are damaged.
+///
+/// The result is always one page. `pages` only multiplies its usual limits on rows and bytes.
 pub(crate) fn read(
     store: &Store,
     spans: &[LeafSpan],
@@ -162,6 +178,7 @@ pub(crate) fn read(
             continue;
         };
 
+        // A cursor that lies before the span is ignored, so that the read begins at the span's first token.
         let after = page.after.as_deref().filter(|after| token_of(after) >= first_token);
         let scan = store.scan_tokens(tokens, after, rows_max - page.rows.len(), bytes_max - bytes)?;
         damaged += scan.damaged;
@@ -173,6 +190,7 @@ pub(crate) fn read(
             }
         }
 
+        // `complete` says that the span has no more rows. `last` is the last row that was examined, wanted or not.
         if scan.complete || scan.last.is_none() {
             finish_span(&mut page);
         } else {

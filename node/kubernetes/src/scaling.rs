@@ -1,9 +1,16 @@
 //! Decides which members leave the cluster when their StatefulSet is scaled down.
 //!
 //! A member is *surplus* if the set no longer includes its pod. Surplus members leave, unless they are needed to keep N
-//! replicas of each key. If five pods are scaled to two with N = 3, pods 3 and 4 leave, and pod 2 stays a member. The
-//! decision depends only on the present state of the set and the cluster, so all pods agree, in whatever order they
+//! copies of each key. For example, if five pods are scaled to two with N = 3, pods 2, 3 and 4 are surplus:
+//!
+//! - Pods 3 and 4 leave the cluster (`Step::Leave`).
+//! - Pod 2 is needed as the third member. It takes their data (`Step::Receive`), and then stops (`Step::Stop`).
+//!
+//! The decision depends only on the present state of the set and the cluster, so all pods agree, in whatever order they
 //! were told to stop.
+//!
+//! In the names from Kubernetes (`set.replicas()`, `NoReplicas`), *replicas* is the number of pods that the set should
+//! have, and has nothing to do with N.
 
 use super::{ScaleDown, StatefulSet, StayReason};
 
@@ -100,6 +107,7 @@ impl Scaling {
             names.join(", ")
         );
 
+        // The smallest size of the set that gives every stranded member a pod again.
         let replicas = self.set.replicas_to_include(highest);
         let then = if self.may_leave(highest) {
             "Once they are up, scale down again, and they will hand over their data".into()
@@ -116,12 +124,14 @@ impl Scaling {
         self.members.iter().filter_map(|member| Some((member.ordinal?, member)))
     }
 
+    /// Whether the set has been scaled down so far that the pod with this ordinal will not return.
     fn is_surplus(&self, ordinal: u32) -> bool {
         match self.set.scale_down(ordinal) {
             ScaleDown::Leave => true,
-            // A set that is scaled to zero is normally only switched off. But a region without replica slots needs no
-            // member, so its set can shrink to nothing.
+            // A set that is scaled to zero pods is normally only switched off, and its members stay. The exception is a
+            // region that is to store no keys: it needs no member, so all of them are surplus.
             ScaleDown::Stay(StayReason::NoReplicas) => self.members_needed == 0,
+            // The pod may return with its volume: it is restarting or moving to another set, or the set is deleted.
             ScaleDown::Stay(_) => false,
         }
     }
@@ -131,7 +141,8 @@ impl Scaling {
         self.is_surplus(ordinal) && self.members_remaining_without(ordinal) >= self.members_needed
     }
 
-    /// The number of members that remain if the pod with this ordinal and all higher ones leave.
+    /// The number of members that remain if the pod with this ordinal and all higher ones leave. Members outside
+    /// the set remain unless they are leaving.
     fn members_remaining_without(&self, ordinal: u32) -> usize {
         let remaining = self.members.iter().filter(|member| match member.ordinal {
             Some(other) => other < ordinal,

@@ -3,8 +3,15 @@
 //! Control messages are all traffic between nodes other than the reads and writes of replicas: membership,
 //! anti-entropy, backups, watches and status reports. Each is one request and one response on a control connection.
 //!
-//! [`ControlMessage`] defines a kind of message, and [`PeerControl::send`] sends one. [`PeerControl`] is also the
-//! [`Network`] through which the membership layer reaches other nodes.
+//! [`ControlMessage`] defines a kind of message, and [`PeerControl::send`] sends one. The connections belong to the
+//! *control thread*, which runs the membership task and other background work.
+//!
+//! Two things are called `Network` here:
+//!
+//! - The field `network` (`rondo_peers::Network`) is what this node knows of its peers: their addresses, round trips
+//!   and failures. It also has this node's own identity.
+//! - The trait [`Network`] is how the membership task reaches other nodes. [`PeerControl`] implements it, mostly by
+//!   passing each call on to that field.
 
 mod acceptance;
 mod framing;
@@ -34,15 +41,16 @@ const RESPONSIVENESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The sending side of the control connections. Messages must be sent on the control thread.
 pub(crate) struct PeerControl {
-    /// Sends the messages.
+    /// The control connections, which carry requests and responses as encoded frames.
     pub(crate) control: Arc<Control>,
     /// The runtime of the control thread, to which the connections belong.
     pub(crate) runtime: Handle,
-    /// State of the peer transport.
+    /// The addresses and the measured health of the other nodes, and this node's identity.
     pub(crate) network: Arc<rondo_peers::Network>,
     /// Port on which this node accepts connections of other nodes.
     pub(crate) port: u16,
-    /// Whether other nodes accept this node.
+    /// Whether other nodes have accepted or refused this node's membership messages so far. A node that tries to join
+    /// reads this, to tell a refusal from a cluster that has not responded yet.
     pub(crate) acceptance: Arc<Mutex<Acceptance>>,
 }
 
@@ -84,7 +92,8 @@ impl PeerControl {
         loop {
             sleep(RESPONSIVENESS_INTERVAL).await;
 
-            // A node answers this request without its disk.
+            // This serves as a ping, and its response is not used. A node answers it from memory, so a slow disk does
+            // not make the node seem silent.
             let response = self.send_within::<TransfersMessage>(node, &(), TransfersMessage::TIME_LIMIT).await;
             if response.is_none() {
                 return;
@@ -127,8 +136,8 @@ impl Network for PeerControl {
         let acceptance = self.acceptance.clone();
 
         rondo_host::spawn(async move {
-            // The message is preceded by what this node remembers of the receiver's disk, from which the receiver can
-            // learn that its disk is an old copy.
+            // The *report* before the message is what this node remembers of the receiver's disk. From it, the receiver
+            // can learn that its disk has lost data, as after a restore from a snapshot.
             let payload = MembershipMessage::encode_with_report(&network, expected, &message);
             let request = MembershipMessage::frame_request(&payload);
             let limit = MembershipMessage::TIME_LIMIT;
@@ -138,7 +147,8 @@ impl Network for PeerControl {
             // Use the connection to the expected node if it is known at this address. Otherwise call the address.
             let known_node = expected.filter(|&node| addresses.get(node).as_deref() == Some(address.as_str()));
             let outcome = match known_node {
-                // Only a gossip exchange measures the round trip, because other messages may wait for a disk.
+                // `probe` is a call that also records its round trip. Only a gossip exchange is timed, because other
+                // messages may wait for a disk.
                 Some(node) if matches!(message, Message::Exchange(_)) => {
                     control.probe(node, request, limit).await.map(|frame| (node, frame))
                 }
@@ -206,6 +216,7 @@ impl Network for PeerControl {
         distances.filter(|(node, distance)| !distance.is_zero() && *node != this).collect()
     }
 
+    /// Records the addresses of these members.
     fn addresses(&self, members: &[NodeInfo]) {
         for member in members {
             self.network.addresses().set(member.id, &member.peer_addr);
@@ -213,6 +224,7 @@ impl Network for PeerControl {
         }
     }
 
+    /// Frees everything that is kept about a node that is no longer a member.
     fn forget(&self, node: NodeId) {
         self.network.forget(node);
         self.control.forget(node);
@@ -227,6 +239,7 @@ impl Network for PeerControl {
         Some(SocketAddr::new(self.network.own_ip()?, self.port))
     }
 
+    /// Sets the epoch that requests to other nodes carry, and the cluster version that members must support.
     fn set_topology(&self, topology: &Topology) {
         self.network.identity().set_epoch(topology.epoch());
         self.network.identity().set_cluster_version(topology.cluster_version());

@@ -5,15 +5,16 @@
 //! their I/O. The rest of the node holds a [`Membership`] handle, through which it sends events to the task and reads
 //! the task's [`PublishedMembership`] state.
 //!
-//! The task begins as [`FormingNode`] (`forming.rs`), and becomes a [`Member`] (`member.rs`) once the node belongs to a
-//! cluster. Start reading at `member.rs`. Most other submodules add the methods for one subject to [`Member`].
+//! The task has two states: [`FormingNode`] (`forming.rs`) while it looks for a cluster, and [`Member`] (`member.rs`)
+//! once the node belongs to one. So the type `Member` is the state of this task, and does not describe another node.
+//! Most other submodules add the methods for one subject to it.
 //!
 //! State that a machine must not forget, such as a vote, is on disk before any response that depends on it is sent
 //! (`durable.rs`).
 //!
-//! The *bootstrap record* describes how the cluster was formed. A member's *record* (`NodeInfo`) is what gossip spreads
-//! about it, such as its name and addresses. Each *start* of a node has a number, which the other members remember. A
-//! disk that lacks starts or writes that they remember is an *old copy*, as after a restore from a snapshot.
+//! Several items here concern a rare case: a disk that is an *old copy*. Each start of a node has a number, which the
+//! other members remember. If they remember start 7 of n1, but n1's disk knows only of start 5, then that disk has gone
+//! back in time, as after a restore from a snapshot. It may lack writes and votes that n1 has acknowledged.
 
 mod catalogue;
 mod changes;
@@ -69,7 +70,7 @@ pub use upgrade::{UpgradeCommand, UpgradeError};
 /// Interval of the task's timer.
 const TICK: Duration = Duration::from_millis(50);
 
-/// Sends membership messages, and knows the addresses and the health of nodes. Implemented over the peer port.
+/// Sends membership messages, and knows the addresses and the health of nodes. `PeerControl` implements it.
 pub(crate) trait Network: Send + Sync + 'static {
     /// Sends a message to an address, at which the caller may expect a certain node. If a node responds, calls `reply`
     /// with its id and its response.
@@ -113,7 +114,8 @@ pub(crate) trait Network: Send + Sync + 'static {
 /// Callback for a reply. It is dropped if no reply comes.
 pub(crate) type OnReply = Box<dyn FnOnce(NodeId, Message) + Send>;
 
-/// Work that another thread hands to the task. `O` is the part of the task that it runs on: [`MembershipTask`] or [`Member`].
+/// Work that another thread hands to the task. `O` is what it runs on: [`Member`], or [`MembershipTask`], which is the
+/// part that both states of the task have.
 type Continuation<O> = Box<dyn FnOnce(&mut O) + Send>;
 
 /// Everything that the membership task reacts to.
@@ -122,13 +124,13 @@ enum MembershipEvent {
     Tick,
     /// Another node has sent a request, and waits for the response.
     Message { from: NodeId, message: Message, reply: oneshot::Sender<Message> },
-    /// Another node has responded to a request of this node.
+    /// Another node has responded to `request`, which this node had sent. `message` is the response.
     Reply { from: NodeId, request: Box<Request>, message: Message },
     /// A client wants to change bucket properties or access tokens.
     Edit(catalogue::PendingEdit),
     /// The usage of this node's disk was measured.
     Disk { used_bytes: u64, available_bytes: u64 },
-    /// A write of the bootstrap state has ended.
+    /// A disk write of the state in which this node forms or joins a cluster has ended.
     BootstrapWritten(Continuation<MembershipTask>),
     /// Work that needs a cluster. It is dropped if this node is not a member yet.
     ForMember(Continuation<Member>),
@@ -149,21 +151,22 @@ pub(crate) struct Membership {
 /// The state that the membership task publishes. It is replaced as a whole.
 #[derive(Clone, Default)]
 pub(crate) struct PublishedMembership {
-    /// The record of how the cluster was bootstrapped, once this node belongs to one.
+    /// The cluster's id and how it was formed. `None` until this node belongs to a cluster.
     pub(crate) bootstrap_record: Option<Arc<BootstrapRecord>>,
     /// The view for the coordinator, once this node serves requests.
     pub(crate) view: Option<Arc<View>>,
-    /// The members' records, in order of names.
+    /// What gossip spreads about each member, such as its name and addresses, in order of names.
     pub(crate) members: Arc<Vec<NodeInfo>>,
     /// The other members that have not yet spoken to this node since it started.
     pub(crate) out_of_reach: Arc<BTreeSet<NodeId>>,
-    /// The epoch of the installed topology. All operations that this node accepted under an older topology have
-    /// finished. The view can be ahead of this epoch.
+    /// The epoch of the *installed* topology: all operations that this node accepted under an older one have finished.
+    /// `view` can already have epoch 8 while this is still 7, because operations of epoch 7 are running.
     pub(crate) installed: Epoch,
     /// Whether the cluster has removed this node and carries on without its data. It must not pass its rows on, because
     /// that could bring back keys that the cluster has deleted since.
     pub(crate) is_given_up: bool,
-    /// Whether this node must not deliver its hints either. A node that was removed while it was leaving still does.
+    /// Whether this node must not deliver its hints either. It is false, even with `is_given_up`, for a node that was
+    /// removed while it was leaving.
     pub(crate) are_hints_given_up: bool,
     /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy that may lack
     /// earlier votes (G14).
@@ -186,13 +189,14 @@ pub(crate) enum ProcessEnd {
     Left,
     /// The node was removed while it was away. It must begin again as a new one.
     Removed,
-    /// The members remember a later start of this node at the same address. The process of that start has ended, and
-    /// this disk is an old copy.
+    /// The members remember a later start of this node at the same address, so that process has ended, and this disk
+    /// has gone back in time. The node restarts by itself.
     Outdated {
         /// Number of that start.
         start: u64,
     },
-    /// Another process runs as this node, with a newer start.
+    /// This process has a successor: another one, at another address, runs as this node and has started later. This
+    /// process exits with an error.
     Succeeded {
         /// Address of the other process.
         address: String,
@@ -214,7 +218,7 @@ impl Membership {
         let _ = self.events.send(MembershipEvent::ForMember(Box::new(work)));
     }
 
-    /// The published state. Takes no lock, because every request needs it.
+    /// The current published state. Takes no lock, because every request needs it.
     pub(crate) fn now(&self) -> arc_swap::Guard<Arc<PublishedMembership>> {
         self.published.load()
     }
@@ -233,7 +237,7 @@ impl Membership {
                 return end.clone();
             }
 
-            // An error means that the process is ending.
+            // An error means that the task is gone, because the process is already ending. There is nothing to return.
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -259,7 +263,8 @@ impl Membership {
 
     /// Lets this node take requests: the task announces this start to the other members, and publishes a view.
     ///
-    /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
+    /// `start` is this process's start. `starts` is the disk's history of starts, as it was when the node checked
+    /// whether the disk is an old copy.
     pub(crate) fn serve(&self, start: NodeStart, starts: StartHistory) {
         self.as_member(move |member| member.serve(start, starts));
     }
@@ -335,6 +340,8 @@ pub(crate) fn start(
     store: Arc<Store>,
     clock: Clock,
 ) -> Result<Membership, ServerError> {
+    // Load what earlier processes have stored. The registry is the catalogue's gossiped predecessor, and `votes` has
+    // the topology with this node's votes on it.
     let bootstrap_state = config.files.bootstrap_state().clone();
     let registry = Registry::restore(config.files.registry()?);
     let catalogue = config.files.catalogue()?;
@@ -346,6 +353,7 @@ pub(crate) fn start(
     let former_cluster = config.files.former_cluster()?;
     let bootstrap_options = if former_cluster.is_empty() { config.bootstrap_options } else { None };
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
+    // This machine forms or joins a cluster. Until the given time it proposes no new one, and waits for an invitation.
     let bootstrap = Bootstrap::new(config.this.clone(), bootstrap_options, seeds, bootstrap_state.clone())
         .listening_until(clock.now() + config.invitation_wait)
         .with_versions(rondo_host::highest_version(), config.upgrade.offered_version());
@@ -379,6 +387,7 @@ pub(crate) fn start(
     let forming = FormingNode { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
     forming.publish();
 
+    // A node that restarts has its bootstrap record on disk, so it becomes a member at once.
     let state = TaskState::after(Box::new(forming));
     rondo_host::spawn(state.run(received));
     Ok(Membership { events, published, changes, drain, health })

@@ -5,13 +5,16 @@
 //! [`Service::drain_if_safe`](rondo_server::Service::drain_if_safe) lets it stop. Either wait is cut short when the
 //! pod's grace period, after which Kubernetes kills it, is about to end.
 //!
-//! While it waits, the node's `PodAgent` keeps reading the StatefulSet into `last_read`. `scaling()` compares that with
-//! the cluster's members, and gives this pod's `Step`:
+//! While it waits, the node's `PodAgent` reads the StatefulSet into `last_read` every second, because an operator may
+//! scale it again. `scaling()` compares that with the cluster's members, and gives this pod's `Step`:
 //!
 //! - `Leave`: the pod is surplus, and gives its data to the others.
 //! - `Receive`: the pod is surplus, but the cluster needs it to keep N replicas. It must go on serving while other
 //!   surplus members move their data to it.
-//! - `Stop`: the node stays a member, and stops as soon as the cluster can spare it.
+//! - `Stop`: the node stays a member, and stops as soon as the cluster can spare it. This is the usual case, as in a
+//!   rolling restart.
+//!
+//! The agent's `service` is the running node, and its `pod` asks Kubernetes about this pod and the others of the set.
 
 use std::time::Duration;
 
@@ -56,7 +59,8 @@ impl PodAgent {
     }
 
     async fn until_out_of_time(&self) {
-        // Errors can be ignored, because the kubelet still kills the pod when its original grace period ends.
+        // `is_out_of_time` asks Kubernetes whether the grace period, which can be shortened, is about to end. Errors
+        // can be ignored, because the kubelet still kills the pod when its original grace period ends.
         while !self.pod.is_out_of_time().await.unwrap_or(false) {
             sleep(INTERVAL).await;
         }
@@ -66,6 +70,7 @@ impl PodAgent {
     async fn until_it_can_be_spared(&self) {
         let began = Instant::now();
         let mut leave_requested_at = None;
+        // Keeps `report`, which writes a problem to the log and to a Kubernetes event, from doing so every second.
         let mut limiter = ReportLimiter::default();
 
         loop {
@@ -77,7 +82,8 @@ impl PodAgent {
                 }
             }
 
-            // A health check shows `stop_delayed` to the operator. A scale-down that is under way is not a problem.
+            // The node waits for one of three things: room for its data on the others, the end of a scale-down, or a
+            // safe moment to stop. The first and the last are problems, which a health check reads from `stop_delayed`.
             if let Some(problem) = self.lack_of_space().await {
                 *self.stop_delayed.lock() = Some(problem.clone());
                 self.report(&mut limiter, "WaitingForSpace", &problem).await;
@@ -139,18 +145,21 @@ impl PodAgent {
                 *leave_requested_at = if is_accepted { Some(Instant::now()) } else { None };
                 true
             }
-            // The node is leaving, but must stay after all, because surplus members hand their data to it.
+            // Rare: the node is leaving, but is needed after all to keep N replicas. It cancels its leave.
             (Step::Receive, Some(Role::Leaving)) => {
                 self.request_change(Change::Stay(this)).await;
                 true
             }
             // There is nothing to request, so the node waits while the data moves.
             (Step::Leave | Step::Receive, _) => true,
-            // If the scale-down was undone, the voters may still accept an earlier request to leave. The node waits for
-            // that decision: a restart cancels a leave, but only one that has been decided before.
+            // The usual case: the node has never asked to leave, and is not busy.
+            //
+            // Rarely it has asked, and the scale-down was then undone. It must wait until the voters have decided: a
+            // restart cancels a leave that is under way, but not one that they accept only afterwards.
             (Step::Stop, Some(Role::Normal)) => leave_requested_at.is_some_and(|at| at.elapsed() < DECIDED_WITHIN),
             // The node is no member. If it asked to leave, it has now left, and is delivering its last hints.
             (Step::Stop, None) => leave_requested_at.is_some(),
+            // The node has another role, such as joining or leaving, but no scale-down needs it to keep running.
             (Step::Stop, Some(_)) => false,
         }
     }
@@ -173,6 +182,7 @@ impl PodAgent {
         // A node that has not joined yet holds no replicas.
         let Some(view) = self.service.view() else { return true };
 
+        // "Kubernetes" names who has asked for the drain. An error says why the node has to wait.
         let Err(reason) = self.service.drain_if_safe(view.this(), "Kubernetes").await else { return true };
 
         // If all pods are stopping, none will come back to make a stop safe. Waiting would waste the grace period.
@@ -196,8 +206,8 @@ impl PodAgent {
         let (of_this_set, elsewhere): (Vec<_>, Vec<_>) =
             others.partition(|member| self.pod.ordinal_of(&member.name).is_some());
 
-        // If this is the set's only pod, it checks the members outside the set. With no members to check, the result
-        // would always be true, and the pod would never wait.
+        // Usually only the members of this set are checked. If it has no others, those outside it are checked instead.
+        // Otherwise the only pod of a set would always conclude that all are stopping, and would never wait.
         let others = if of_this_set.is_empty() { elsewhere } else { of_this_set };
 
         // Each member that responds must report that it is stopping. Its `findings` are its health check results.
@@ -211,7 +221,7 @@ impl PodAgent {
         }
 
         // A node that does not respond may be pending, crashing or out of reach. Only Kubernetes knows whether it will
-        // return.
+        // return: `is_staying` says that its pod exists and is not being deleted.
         for ordinal in others.iter().filter_map(|member| self.pod.ordinal_of(&member.name)) {
             if self.pod.is_staying(ordinal).await.unwrap_or(false) {
                 return false;

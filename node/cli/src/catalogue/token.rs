@@ -71,6 +71,7 @@ pub(crate) enum TokenCommand {
 /// The cluster, and another way to prove to be its operator.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AdminTarget {
+    // No code reads this field. Its parser, `secret_file`, sets the credential for all requests of this process.
     /// Authenticate with the cluster secret instead of an access token, for example to create the first token
     #[arg(long, value_name = "FILE", value_parser = credentials::secret_file)]
     cluster_secret_file: Option<PathBuf>,

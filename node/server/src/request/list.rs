@@ -1,8 +1,17 @@
 //! Coordinates a listing or an index query, by carrying out the actions of the coordinator's [`List`] state machine.
 //!
-//! The machine requests pages of keys from several nodes and merges them. A *stream* is one sequence of such pages,
-//! identified by a number. Unlike a read or a write, a listing leaves no work behind: it ends with the response, or
-//! when the client disconnects.
+//! The machine requests pages of keys from several nodes and merges them. A *stream* is one sequence of such pages from
+//! one node, identified by a number. Each request for a page (`ListAction::Ask`) ends in one of these events:
+//!
+//! | event | meaning |
+//! |---|---|
+//! | `Page` with a page | the node has sent its keys |
+//! | `Page` with `None` | the request has failed |
+//! | `Digest` | the node was asked only for a checksum of its page, and has sent that |
+//! | `Moved` (rare) | a partition has moved to other replicas, and the machine must plan again with the new view |
+//!
+//! Unlike a read or a write, a listing leaves no work behind: it ends with the response, or when the client
+//! disconnects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +40,10 @@ struct PageRequest {
 }
 
 impl Driver {
-    /// Runs a listing. If `among` is given, only those nodes are asked, and the others count as failed.
+    /// Runs a listing.
+    ///
+    /// `among` is `None` for a client's listing. A change of a bucket can set it when it checks that the bucket is
+    /// empty. Only those nodes are then asked, and the others count as failed.
     pub(crate) async fn list(
         self: &Arc<Self>,
         request: ListRequest,
@@ -40,12 +52,13 @@ impl Driver {
         trace: Option<&Trace>,
     ) -> Result<ListAnswer, Failure> {
         let is_search = request.selection.search.is_some();
+        // When the machine wants its next `Wake` event. The type `Now` is a time on the node's monotonic clock.
         let mut wake_at = request.deadline;
         let mut json_bytes = 0;
 
         let (mut list, mut actions) = List::start(request, view, &self.options, self.clock.now());
-        // The *failover delay* is how long a request waits for a node that has stopped responding before it uses
-        // another. It comes from measured response times, and is `None` before the first measurement.
+        // When to check next whether a node has *stalled*: it does not respond while others do. The checks begin after
+        // the failover delay, which comes from measured response times. Without a measurement there are no checks.
         let mut stall_check_at = match view.failover_delay() {
             Some(delay) => self.clock.now() + delay,
             None => Now::MAX,
@@ -68,13 +81,15 @@ impl Driver {
                 }
             }
 
-            // The machine is also woken early if a node that it waits for stalls, so that it asks another replica.
+            // Wait for the next event: usually a page, or else `Wake` at `wake_at`.
             let event = loop {
                 let until = self.clock.instant(wake_at.min(stall_check_at));
                 if let Ok(event) = timeout_at(until, received.recv()).await {
                     break event.expect("invariant: `events` keeps the channel open");
                 }
 
+                // One of the two timers has expired. `notice_stalls` marks the pages that stalled nodes owe as late,
+                // and returns true if there are any. The machine is then woken early, and asks other replicas.
                 let now = self.clock.now();
                 stall_check_at = stall_check_at.max(now + STALL_CHECK_INTERVAL);
                 if now >= wake_at || (self.newest_view)().is_some_and(|view| list.notice_stalls(&view, now)) {
@@ -94,7 +109,9 @@ impl Driver {
     }
 
     /// Returns the newest view if a partition of the page has moved since the page was planned, so that the listing can
-    /// continue with the present replicas (C15). Call it after the page has been read.
+    /// continue with the present replicas (C15).
+    ///
+    /// Call it after the page has been read, because the partition may move, and lose its rows here, during the read.
     pub(crate) fn view_after_move(&self, query: &ListQuery, planned: Epoch) -> Option<Arc<View>> {
         (self.newest_view)().filter(|view| query.has_moved(view, planned))
     }
@@ -115,8 +132,10 @@ impl Driver {
 
         let generation = self.local.store().buckets().generation_of(&query.range.bucket);
         let page_event = move |mut page: Box<ListPage>| {
-            // Drop the rows from before the bucket's last change of mode. They can come from a node that does not know
-            // of the change yet, or from old hints.
+            // Rare: drop the rows from before the bucket's last change of mode, which raised its `generation`. They can
+            // come from a node that does not know of the change yet, or from old hints. `summary` is the row's object.
+            // It is `None` for a damaged row, which is kept so that the machine does not count this replica for the
+            // key.
             page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
             ListEvent::Page { stream, page: Some(page) }
         };

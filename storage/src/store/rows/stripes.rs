@@ -1,15 +1,17 @@
 //! Makes read-modify-write atomic for each key (S1), without holding a lock while a write waits for the disk.
 //!
-//! Keys are spread over a fixed number of *stripes*. Each stripe has a lock, and a list of its writes that are still in
-//! the engine's queue.
+//! The storage engine takes writes into a queue, and its reads do not return a write until it has been *published*. If
+//! Ann's write of `cart` is still queued when Bob's arrives, Bob's must build on hers, but cannot get it from the
+//! engine. So this file keeps a copy of each queued write.
 //!
-//! 1. A write [locks](Stripes::lock) the stripe. It builds on the key's [last queued write](StripeGuard::latest), if
-//!    there is one, because the engine does not return that write yet.
+//! Keys are spread over a fixed number of *stripes*. Each stripe has a lock, and a list of such copies (`StripeQueue`).
+//!
+//! 1. A write [locks](Stripes::lock) the stripe. It builds on the key's [last queued write](StripeGuard::latest), or
+//!    reads the engine if there is none.
 //! 2. It [adds itself](StripeGuard::push) to the list, is queued in the engine, and releases the lock.
-//! 3. When the engine is done with the write, the writer's thread [removes](Stripes::finish) it from the list.
+//! 3. When the engine is done with the write, its writer thread [removes](Stripes::finish) the write from the list.
 //!
-//! A write is *published* once the engine returns it to readers. `generation` is the engine's, which rises whenever a
-//! write fails.
+//! Hints are written in the same way, under the stripe of their key.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,12 +31,16 @@ const STRIPES: usize = 1_024;
 /// A write that the engine has not finished yet.
 struct QueuedWrite {
     id: u64,
+    /// The row's key in the engine.
     row: Bytes,
+    /// The engine's generation when the write was queued. This number rises whenever a write fails, and the engine then
+    /// fails all writes that were queued under an older one.
     generation: u64,
     durability: Durability,
+    /// The row's new value: an encoded object.
     object: Bytes,
-    /// The callbacks of merges whose data this write already contains. They write nothing, and are acknowledged with
-    /// it.
+    /// The callbacks of later merges (writes from other replicas) whose data this write already contains. Such a merge
+    /// writes nothing, and is acknowledged together with this write.
     waiters: Vec<WriteCallback>,
 }
 
@@ -46,16 +52,21 @@ struct StripeQueue {
     writes: VecDeque<QueuedWrite>,
 }
 
-/// The locks of one stripe. They are separate because the engine's writer takes `queue` when a write is done. It must
-/// not wait for a thread that reads the disk while holding `exclusive`.
+/// The two locks of one stripe.
+///
+/// A write holds `exclusive` for its whole read-modify-write, which may read the disk. `queue` is only held briefly. It
+/// is separate so that the engine's writer thread, which takes it when a write is done, never waits for such a read.
 #[derive(Default)]
 struct Stripe {
     exclusive: Mutex<()>,
     queue: Mutex<StripeQueue>,
     /// The node's highest dot counter at the time when a hint of the stripe was last removed or lost.
     ///
-    /// When this node coordinates a write as a fallback, it builds on its hints for the key. Its earlier writes up to
-    /// this counter may be missing from them, so the new write must not claim to replace those.
+    /// A fallback that coordinates a write has only its hints to build on, and may have forgotten its earlier writes:
+    ///
+    /// 1. It writes `x` with the counter 10, delivers the hint, and removes it. This field rises to at least 10.
+    /// 2. It writes `y` with the counter 25, for a client that has not seen `x`.
+    /// 3. If the clock of `y` covered 10, the replicas would drop `x`. So it covers only counters above this field.
     hints_forgotten_upto: AtomicU64,
 }
 
@@ -70,8 +81,10 @@ pub(in crate::store) struct Stripes {
     stripes: Box<[Stripe]>,
 }
 
-/// The id of a stripe's last write, taken while none was queued. A reader uses it to find out whether a write has raced
-/// with its read, before it caches the value.
+/// The id of a stripe's last write, taken while none was queued.
+///
+/// A reader takes it, reads the engine, and caches the value only if the id is still the same. Otherwise it could put
+/// an old value into the cache after a write has put a newer one there.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct StripeVersion(u64);
 
@@ -133,8 +146,8 @@ impl Stripes {
 
     /// Removes a finished write from the queue, and returns the callbacks that waited for it.
     ///
-    /// `note` is called under the queue's lock with the row key, the envelope, and whether this was the row's last
-    /// queued write. If it was not, the later write may already be published.
+    /// Calls `note(row, object, is_last)` under the queue's lock. `is_last` says that no later write of the row is
+    /// queued. Only then may the caller cache the object, because a later write may already be published.
     pub(in crate::store) fn finish(
         &self,
         token: Token,
@@ -175,8 +188,8 @@ impl Stripes {
 }
 
 impl StripeGuard<'_> {
-    /// The last queued write of the key, if it was queued under the engine's current generation. An older write has
-    /// failed or will fail (E6). Read the generation before this call.
+    /// The last queued write of the key. `generation` is the engine's current one, read before this call. A write that
+    /// was queued under an older generation has failed or will fail (E6), so the result is then `None`.
     pub(in crate::store) fn latest(&self, key: &Key, generation: u64) -> Option<LatestWrite> {
         self.latest_row(key.row(), generation)
     }
@@ -218,7 +231,7 @@ impl StripeGuard<'_> {
         self.stripe.queue.lock().writes.retain(|pending| pending.id != id);
     }
 
-    /// Calls `done` together with the callback of a queued write. Returns `done` if that write has left the queue.
+    /// Adds `done` to the callbacks that wait for the queued write `id`. Gives `done` back if that write has finished.
     pub(in crate::store) fn join(&self, id: u64, done: WriteCallback) -> Result<(), WriteCallback> {
         let mut queue = self.stripe.queue.lock();
         match queue.writes.iter_mut().find(|pending| pending.id == id) {

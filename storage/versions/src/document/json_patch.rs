@@ -1,8 +1,12 @@
 //! Parses and applies a JSON Patch (RFC 6902). Two [operations on numbers](arithmetic) extend the standard.
 //!
-//! Only a key in a linearizable bucket accepts such a patch, so it works on plain JSON text and not on the entries of a
+//! Only a key in a linearizable bucket accepts such a patch. Its value is plain JSON text, and not a mergeable
 //! document. [`JsonPatch::parse`] checks the request. The patch is later applied to the stored value, as a whole or not
-//! at all.
+//! at all. For example, this patch turns `{"tea":5}` into `{"tea":3}`, and fails on `{"tea":1}`:
+//!
+//! ```text
+//! [{"op": "rondo-add", "path": "/tea", "value": -2, "min": 0}]
+//! ```
 //!
 //! The existing libraries work on `serde_json::Value`, which rounds long numbers and respells others. Here a number
 //! stays text.
@@ -64,12 +68,12 @@ pub enum Mismatch {
 
 #[derive(Debug)]
 struct Operation {
-    /// The names in its `path`.
+    /// The segments of its JSON Pointer: `/items/tea` is `["items", "tea"]`. An empty path is the whole value.
     path: Vec<String>,
     verb: Verb,
 }
 
-/// The `op` of an operation, with its `value` or the names in its `from`.
+/// The `op` of an operation, with its `value` or the segments of its `from`.
 #[derive(Debug)]
 enum Verb {
     Add(Bytes),
@@ -85,6 +89,8 @@ enum Verb {
 impl JsonPatch {
     /// Reads a patch, and refuses one that could not be applied to any value.
     pub fn parse(text: &[u8]) -> Result<Self> {
+        // `checked` validates the syntax. `each_part` calls its closure for each item of an array or member of an
+        // object, with a cursor at the value, and with the name if it is a member.
         let mut list = Cursor::checked(text)?;
         if list.peek() != b'[' {
             return Err(DocumentError::BadPatch("it must be an array of operations".into()));
@@ -107,11 +113,15 @@ impl JsonPatch {
         self.0.iter().any(|operation| matches!(operation.verb, Verb::Number(_)))
     }
 
-    /// Returns the JSON after all operations. It may have `bytes_max` bytes, or as many as it had before.
+    /// Returns the JSON after all operations. `stored` is `None` if the key has no value.
+    ///
+    /// The result may have `bytes_max` bytes, or as many as the stored value if that is larger.
     pub(super) fn applied_to(&self, stored: Option<&[u8]>, bytes_max: usize) -> Result<Bytes> {
         let bytes_max = bytes_max.max(stored.map_or(0, <[u8]>::len));
         let stored = stored.map(canonical_stored).transpose()?;
 
+        // The tree limits the bytes that all operations together copy or compare. Otherwise each `copy` could double
+        // the value.
         let copied_bytes_max = bytes_max.saturating_mul(2);
         let mut tree = Tree::new(stored, copied_bytes_max);
         for (index, operation) in (0..).zip(self.0.iter()) {
@@ -138,10 +148,12 @@ impl Operation {
         let has_value = tree.has_value();
         let failed = |why| DocumentError::PatchFailed(index, if has_value { why } else { Mismatch::NoValue });
 
-        // All operations except `test` and `remove` end by inserting a node at the path.
+        // All operations except `test` and `remove` end by inserting a node at the path. The tree's methods return an
+        // error if the patch exceeds a limit, and `None` or false if the path does not exist.
         let inserted = match &self.verb {
             Verb::Test(expected) => {
                 let found = tree.text_at(path)?.ok_or(failed(Mismatch::Path))?;
+                // Always false outside the simulator.
                 if mutant("passes every test") {
                     return Ok(());
                 }
@@ -173,11 +185,12 @@ impl Operation {
 
     /// Takes the number at the operation's path out of the tree, and returns the one that replaces it.
     fn calculate(&self, arithmetic: &Arithmetic, index: u16, tree: &mut Tree) -> Result<TreeNode> {
+        // Missing parents are created, so that adding 1 at `/stock/tea` turns `{}` into `{"stock":{"tea":1}}`.
         tree.make_objects_above(&self.path)?;
         let stored = tree.remove(&self.path)?.map(|node| node.text());
 
-        // A missing member is created, but a missing item is not: an index beyond the end of an array is probably a
-        // mistake.
+        // The number may be missing only if its parent is an object, or if it is the whole value (`is_member`). An
+        // index beyond the end of an array is probably a mistake.
         if stored.is_none() && !tree.is_member(&self.path)? {
             return Err(DocumentError::PatchFailed(index, Mismatch::Path));
         }
@@ -271,6 +284,7 @@ impl<'a> RawOperation<'a> {
     /// Parses a `rondo-max`.
     fn maximum(&self) -> Result<Arithmetic> {
         self.refuse_all_but(&["op", "path", "value"])?;
+        // `value` is kept twice: as a number to compare, and as the JSON to store.
         Ok(Arithmetic::Max(self.number("value")?, self.value()?))
     }
 

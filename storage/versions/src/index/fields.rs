@@ -1,8 +1,15 @@
 //! Parses, checks and prints the definition of a secondary index: up to three JSON Pointers, and some options.
 //!
-//! A definition has two external forms. Clients write it as JSON, such as `["/status","/created"]`. Between nodes it
-//! travels as a list of strings, its [words](IndexFields::words). In both, the word `group` before the pointers makes
-//! an index whose queries stay within one group of keys.
+//! Clients write a definition as JSON. Between nodes it travels as a list of strings, its [words](IndexFields::words).
+//!
+//! | JSON | words |
+//! |---|---|
+//! | `["/status","/created"]` | `/status`, `/created` |
+//! | `["group","/status"]` | `group`, `/status` |
+//! | `{"fields":["/status"]}` | `/status`, `keep_missing`, `through_arrays` |
+//!
+//! A list has all options off, whereas an object has two of them on unless it says otherwise. The word `group` before
+//! the pointers makes an index whose queries stay within one group of keys.
 //!
 //! The `IndexOptions` apply to all fields: `keep_missing` indexes a JSON value even if it lacks the second or third
 //! field, `ignore_case` compares texts without regard to case, and `through_arrays` lets a pointer lead into each item
@@ -28,12 +35,13 @@ const GROUP: &str = "group";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub struct IndexFields {
+    /// One for each pointer. Unlike the method `fields()` and the JSON member `fields`, this never includes `group`.
     fields: Arc<[Field]>,
     is_grouped: bool,
     options: IndexOptions,
 }
 
-/// A JSON Pointer, the names in it, and how its values are read.
+/// A JSON Pointer such as `/a/b`, its segments (`names`: `a` and `b`), and copies of two options of its index.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Field {
     pointer: String,
@@ -144,8 +152,7 @@ impl IndexFields {
         &self.fields
     }
 
-    /// Whether a value is in the index although it lacks the field with this number. The first field is
-    /// always required.
+    /// Whether a value is indexed even if it lacks the field with this number. The first field, 0, is always required.
     pub(super) fn may_lack(&self, field_number: usize) -> bool {
         self.options.keep_missing && field_number > 0
     }
@@ -179,7 +186,8 @@ impl TryFrom<Value> for IndexFields {
             return Self::of_json_fields(definition, IndexOptions::NONE);
         };
 
-        // Every member other than `fields` must be an option.
+        // Every member other than `fields` must be an option. Unlike `NONE`, the defaults have `keep_missing` and
+        // `through_arrays` on.
         let fields = members.remove("fields").ok_or(FieldsError::Options)?;
         let mut options = IndexOptions::default();
         for (name, value) in &members {
@@ -198,7 +206,8 @@ impl From<IndexFields> for Value {
             return fields;
         }
 
-        // The names are sorted, so the text is the same whether or not `serde_json` keeps their order.
+        // The names are sorted, so the text is the same whether or not `serde_json` keeps their order. That
+        // matters because the hash of the text names the index on disk.
         let IndexOptions { keep_missing, ignore_case, through_arrays } = index.options;
         json!({"fields": fields, "ignore_case": ignore_case, "keep_missing": keep_missing, "through_arrays": through_arrays})
     }

@@ -1,21 +1,17 @@
 //! Encodes and decodes the receipts of a row. `docs/internals/formats.md` has the byte table.
 //!
-//! An object keeps its receipts encoded, so an operation that does not need them does not pay for them. A busy row has
-//! thousands, so each receipt stores its time, counter and sum as differences. The fields that later cluster versions
-//! have added come after all the receipts, in optional parts.
+//! A receipt records that the row has applied a request, so that the row can recognise a retry. It has the request's
+//! `id`, the `dot` of the write and the time (`at_us`). An object keeps its receipts encoded, so an operation that does
+//! not need them does not pay for them.
 //!
 //! The encoding has these parts, in this order:
 //!
-//! - Two *horizons*: the latest time and the highest counter among the receipts that the row has forgotten. One is for
-//!   ids that forwarding nodes have chosen, and one for requests with an `Idempotency-Key`.
-//! - `settled_us`, the time up to which every replica has seen the retried requests.
-//! - The receipts, the oldest first.
-//! - Four optional parts:
-//!   1. `answered_us`, the time up to which the row has dropped the receipts of earlier requests in a series, and each
-//!      receipt's series.
-//!   2. The *fingerprints*, which are longer hashes of the requests.
-//!   3. The *positions* of lines in their batches.
-//!   4. Each receipt's `knows_after`, the counter up to which a fallback may have forgotten its own writes.
+//! - What the row has dropped, so that a merge does not bring it back:
+//!   - Two *horizons*, each the latest time and the highest counter among forgotten receipts. `of_nodes` is for
+//!     requests whose id a forwarding node has chosen, and `of_clients` for requests with an `Idempotency-Key`.
+//!   - `settled_us`, the time up to which every replica has seen the retried requests.
+//! - The number of receipts, and the receipts (`kept`), the oldest first. `DeltaCoder` shows the format of one.
+//! - Up to four optional parts, with fields that later cluster versions have added. `put_optional_parts` lists them.
 
 use std::num::NonZeroU64;
 
@@ -28,13 +24,13 @@ use crate::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::{ActorId, Dot, EnvelopeError, Object};
 
 // The flags of a receipt.
-/// The request has had several attempts.
+/// The request has had several attempts, by its client or by a forwarding node.
 const RETRIED: u64 = 1;
 /// Another attempt has taken the place of this one.
 const SUPERSEDED: u64 = 2;
-/// The total of an increment follows.
+/// The request is an increment, and the receipt has its `sum`.
 const SUM: u64 = 4;
-/// A number follows that tells which parts of a document the attempt has written.
+/// The request is an edit of a document, and the receipt has its `trace`.
 const TRACE: u64 = 8;
 /// The client itself has marked an attempt as a retry.
 const RESENT: u64 = 16;
@@ -82,8 +78,18 @@ impl Receipts {
         out.into()
     }
 
-    /// The optional parts have no tags, and only their order tells them apart. So if one part is needed, all the parts
-    /// before it are written too.
+    /// Writes the optional parts. Each has one entry per receipt, in the order of the receipts, with 0 for none.
+    ///
+    /// 1. Each `series`: the request's place among requests that its client sends one at a time. Before them comes
+    ///    `answered_us`, the time up to which the row has dropped the receipts of earlier requests in a series.
+    /// 2. Each `fingerprint`: a longer hash of the request than its id.
+    /// 3. Each `position`: where the request stands in a batch.
+    /// 4. Each `knows_after`: the counter up to which a fallback may have forgotten its own writes.
+    ///
+    /// Parts 2 and 3 cover only the requests with an `Idempotency-Key`.
+    ///
+    /// The parts have no tags, and only their order tells them apart. So if one is needed, all before it are written
+    /// too: a single position makes `has_fingerprints` and `has_series` true, even if those parts are all zeros.
     fn put_optional_parts(&self, out: &mut Vec<u8>) {
         let of_clients = || self.iter().filter(|receipt| receipt.has_idempotency_key());
         let has_knows_after = self.iter().any(|receipt| receipt.knows_after != 0);
@@ -161,13 +167,27 @@ impl Receipts {
     }
 }
 
-/// Writes or reads the receipts in order. It remembers the previous values, from which the next receipt stores only its
-/// differences.
+/// Writes or reads the receipts in order. A busy row has thousands, so most numbers are stored as differences.
+///
+/// | field | present | stored as |
+/// |---|---|---|
+/// | flags and actor index | always | one varint |
+/// | actor | at its first use | 8 bytes |
+/// | `id` | always | 8 bytes |
+/// | `at_us` | always | difference from the previous receipt, which is never later |
+/// | the dot's counter | always | signed difference from `counter_base` |
+/// | `sum`: the total that an increment reported | with `SUM` | signed difference from the previous sum |
+/// | `amount`: what the increment added | with `SUM`, except in a register | signed varint |
+/// | `trace`: what an edit of a document wrote | with `TRACE` | varint |
+///
+/// For example, receipts with the times 5,000 and 5,020 and the sums 41 and 42 store 20 and 1 in the second receipt.
+/// `zigzag` maps a signed number to an unsigned one, so that small negative numbers make short varints too.
 #[derive(Default)]
 struct DeltaCoder {
     /// The actors so far, in the order of their first use. A receipt names its actor by an index into this list, and
     /// the index just past the end announces a new actor.
     actors: SmallVec<ActorId, 8>,
+    // The previous values, which are 0 before the first receipt.
     at_us: u64,
     counter: u64,
     sum: i64,
@@ -193,7 +213,8 @@ impl DeltaCoder {
         if let Some(sum) = receipt.sum {
             out.put_varint(zigzag(sum.wrapping_sub(self.sum)));
             self.sum = sum;
-            // Only the increment of a document records its amount.
+            // Only the increment of a document records its amount. `REGISTER` is the actor of all writes in
+            // linearizable buckets.
             if dot.actor != ActorId::REGISTER {
                 out.put_varint(zigzag(receipt.amount.unwrap_or(0)));
             }
@@ -250,6 +271,8 @@ fn flags_of(receipt: &Receipt) -> u64 {
         | flag(receipt.is_resent, RESENT)
 }
 
+/// Writes the position of a line: its `index` in the batch, its `rank` among the lines that write the same key, and
+/// `batch`, a hash of the batch's `Idempotency-Key`. A receipt without a position takes a single 0.
 fn put_position(out: &mut Vec<u8>, position: Option<LinePosition>) {
     put_optional(out, position.map(|position| position.index));
     if let Some(LinePosition { batch, rank, .. }) = position {

@@ -5,7 +5,8 @@
 //! node's settings. A client cannot name another target, because it could then write anywhere with the node's
 //! permissions.
 //!
-//! A backup is *consistent* if it cannot contain half of a transaction.
+//! `copy` does the actual work: it reads every partition from its replicas, page by page, and stores the pages in the
+//! target, which is a folder or an S3 bucket. This file starts it, serves its requests, and records the result.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -41,7 +42,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub struct BackupJob {
     /// Who has asked, for the event history.
     pub by: String,
-    /// Whether a backup that is not consistent counts as a failure.
+    /// Whether a backup that is not *consistent*, which means that it may contain half of a transaction, is a failure.
     pub must_be_consistent: bool,
 }
 
@@ -96,8 +97,11 @@ impl JobState {
     }
 }
 
+// `Backups` is this node's part in all backups. Of its fields, `parts` has the settings and the node's other
+// components, `job` is the `JobState`, and `control` is the runtime of the control thread. The connections to other
+// nodes belong to that thread, so work that needs them is spawned there.
 impl Backups {
-    /// Begins a backup to this node's `backup_target`.
+    /// Begins a backup to this node's `backup_target`, and returns without waiting for it. `list` shows the outcome.
     pub fn begin_job(self: &Arc<Self>, job: BackupJob) -> Result<(), BackupJobError> {
         let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;
 
@@ -122,7 +126,7 @@ impl Backups {
         let result = contained_call("a backup", || runtime?.block_on(self.write_backup(target, job)));
         let result = result.unwrap_or_else(|panicked| Err(panicked.into()));
 
-        // Clear the progress of the running backup.
+        // `requested` has the partitions that the backup has asked for, from which its progress is shown.
         *self.requested.lock() = RequestedPartitions::default();
         *self.job.lock() = match result {
             Ok(()) => JobState::Idle,
@@ -140,7 +144,8 @@ impl Backups {
         // The verifier checks the earlier backups in the target. `drop` ignores its progress reports.
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
         let source = LocalSource { backups: self, finding: Cell::default() };
-        // The manifest describes the stored backup, including its `gaps`: what it lacks because regions were away.
+        // This writes the whole backup. The manifest describes it, including its `gaps`: what it lacks because regions
+        // were out of reach.
         let manifest = copy(&source, &mut verifier, options).await?;
 
         for sentence in manifest.transactions_sentence().iter() {
@@ -154,8 +159,8 @@ impl Backups {
             tracing::warn!("{warning}");
         }
 
-        // Record this backup as the last complete one. That clears the *findings*, the problems with stored backups
-        // that the health check shows, so this backup's own finding is reported afterwards.
+        // Record this backup as the last complete one. That clears the *finding*: a problem with the stored backups,
+        // which the health check shows. So if `copy` has found such a problem, it must be reported after the record.
         let is_inconsistent = manifest.may_split_transactions();
         self.store_if_newer(LastBackupRecord {
             backup: manifest.to_finished_backup(target.into()),
@@ -183,6 +188,7 @@ impl Backups {
         Ok(CopyOptions {
             cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
             partitions: self.view()?.partitions().get(),
+            // Whether the cluster version allows `LocalSource::survey`.
             supports_surveys: has_surveys(&*self.view()?),
             size: self.estimate_size().await,
             encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
@@ -245,18 +251,18 @@ impl Backups {
     }
 }
 
-/// Gives the copy access to the cluster through this node.
+/// Serves the requests that `copy` makes of the cluster, by calling this node's `Backups`.
 struct LocalSource<'a> {
     backups: &'a Arc<Backups>,
-    /// A problem that the copy has found with the stored backups, for this node's health check.
+    /// A problem that `copy` has found with the stored backups, for this node's health check.
     finding: Cell<Option<Finding>>,
 }
 
 impl Source for LocalSource<'_> {
     type Error = BackupJobError;
 
-    /// Returns a page of a partition's rows, with retries. The unused parameter numbers the partitions that are read at
-    /// the same time.
+    /// Returns a page of a partition's rows, with retries. `copy` reads several partitions at the same time, and the
+    /// unused parameter says which of these concurrent readers is asking.
     async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
         let began = tokio::time::Instant::now();
         let mut is_first_attempt = true;

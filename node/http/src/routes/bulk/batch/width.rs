@@ -8,8 +8,12 @@
 //! - The node has [spare room](crate::admission::spare_room), a separate allowance that takes nothing from other
 //!   clients.
 //!
-//! If a light line is turned away once there have been extra lines, those may be the cause. The line then runs again,
-//! in a *second turn*, and the batch starts no more extra lines.
+//! For example, a load of 10,000 PUTs begins with 32 lines. One of them ends after 100 ms, so 320 should end within the
+//! limit of 1 s, and the scheduler starts extra lines until 320 are running. Each light line that ends updates this
+//! estimate.
+//!
+//! Rarely, a light line is *turned away*: refused without writing anything. If the batch has had extra lines, they may
+//! be the cause. The line then runs again, in a *second turn*, and the batch starts no more extra lines.
 
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ use crate::state::HttpState;
 
 /// This many lines of any kind may run at the same time.
 pub(super) const USUAL_LINES: usize = 32;
-/// The maximum number of light lines that run at the same time. They all fit into one exchange with a replica.
+/// The maximum number of light lines that run at the same time. They all fit into one request to a replica.
 const LIGHT_LINES_MAX: usize = 512;
 /// Extra lines start only if all running lines are expected to finish within this time.
 const WORK_MAX: Duration = Duration::from_secs(1);
@@ -41,7 +45,8 @@ const DISK_WORK_MAX: Duration = Duration::from_millis(100);
 pub(super) enum LineWeight {
     Heavy,
     Light,
-    /// A light line beyond the usual number.
+    /// A light line beyond the usual number. The scheduler has asked `Width::allows_extra`, and has taken this share of
+    /// the node's spare room for it.
     Extra(#[expect(dead_code, reason = "held until the line ends")] LineRoom),
 }
 
@@ -55,7 +60,7 @@ pub(super) enum LineOutcome {
     Failed,
 }
 
-/// Where the node found the rows that it needed, for any request, while a line was running.
+/// Whether the node had to read from its disk while a line was running, for this line or for any other request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Rows {
     InMemory,
@@ -64,6 +69,7 @@ pub(super) enum Rows {
 
 /// Whether a line is light, which means that its own size tells what it costs.
 pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &ParsedLine) -> bool {
+    // An invalid line counts as heavy, and so does the `end` line of a dump (`None`).
     let Ok(Some(line)) = line else { return false };
 
     // Reads, deletes and conditional writes load values of unknown size.
@@ -112,7 +118,8 @@ struct WidthState {
     phase: Phase,
     light_running: usize,
     heavy_running: usize,
-    /// How many lines can finish in time, as estimated from the light line that ended last.
+    /// How many lines can finish in time, as estimated from the light line that ended last. It is 0, which allows no
+    /// extra line, before the first one ends and if the last one did not succeed.
     lines_max: usize,
 }
 
@@ -142,7 +149,10 @@ impl Width {
         Self { state: Mutex::default(), work_max, second_turns: Semaphore::new(USUAL_LINES) }
     }
 
-    /// Whether an extra line may start. `running` is the number of started lines whose results have not been sent.
+    /// Whether an extra line may start.
+    ///
+    /// `running` is the number of started lines whose results have not been sent. Unlike `light_running`, it includes
+    /// lines that have ended and wait for earlier ones, because results are sent in order.
     pub(super) fn allows_extra(&self, running: usize) -> bool {
         let state = self.state.lock();
         state.phase != Phase::Narrowed && state.heavy_running == 0 && running < state.lines_max
@@ -201,7 +211,7 @@ impl Width {
     }
 
     /// Waits until a line may run again: fewer than [`USUAL_LINES`] are in their second turn, and no extra line is
-    /// running on the node.
+    /// running on the node. The caller holds the permit while the line runs.
     pub(super) async fn second_turn(&self, spare_room: &SpareRoom) -> SemaphorePermit<'_> {
         let turn = self.second_turns.acquire().await.expect("invariant: the semaphore is never closed");
         spare_room.emptied().await;

@@ -5,6 +5,14 @@
 //! Each partition is assigned to one of its replicas, so its keys count once, whatever the N of a bucket is, and also
 //! while the partition moves. The partitions of one member are its *share*. A member's first report on its share is
 //! *whole*, with every bucket. Later reports have only the sizes that have changed.
+//!
+//! Usually the first replica of each partition reports, and a bucket's total is simply the sum. The rest of this file
+//! is about failures. For example, a partition has the replicas n1, n2, n3, and n1 goes down, so that n2 reports
+//! instead:
+//!
+//! - A bucket with N=3 is also on n2, so its sum is still right.
+//! - A bucket with N=1 is only on n1, so its sum falls, say from 100 bytes to 70. The ledger remembers the missing 30
+//!   as `unseen`, and the total stays at 100.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,16 +60,17 @@ pub(super) struct QuotaLedger {
     shares: BTreeMap<NodeId, Share>,
     /// The members with a fault, each with the time until which it is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
-    /// The largest number of replicas that were skipped at the head of any partition's replica list, because of a
-    /// fault. A bucket whose N is no greater has keys that no member reports. For example, if a partition's second
-    /// replica reports in place of the first, it has none of the keys of a bucket with N=1.
+    /// The largest number of replicas that precede the reporter in any partition's replica list. It is 0 without
+    /// faults, and `u8::MAX` if a partition has no reporter.
+    ///
+    /// A bucket is stored on the first N replicas, so all its keys are reported only if its N is greater than this.
     skipped_replicas_max: u8,
     totals: BTreeMap<String, Total>,
 
     // The remaining fields describe what has happened since the totals were last computed.
     /// The buckets for which a new size was reported.
     changed: BTreeSet<String>,
-    /// Whether some member has sent a whole report.
+    /// Whether some member has reported all buckets of its share, and not only the changes.
     has_whole_report: bool,
     /// Whether partitions were assigned to different members.
     is_reassigned: bool,
@@ -85,7 +94,8 @@ impl QuotaLedger {
             assigned.entry(replica).or_insert_with(|| PartitionSet::empty(view.partitions())).insert(partition);
         }
 
-        // A member's earlier reports remain valid only if it keeps exactly the same partitions.
+        // A member's earlier reports remain valid only if it keeps exactly the same partitions. The partitions
+        // are reassigned if a share is dropped here, or if a member gets a share that had none.
         let shares_before = self.shares.len();
         self.shares.retain(|node, share| assigned.get(node) == Some(&share.partitions));
         if self.shares.len() != shares_before || assigned.len() != shares_before {
@@ -126,8 +136,10 @@ impl QuotaLedger {
         self.faults.get(&node).map(|(fault, _)| *fault)
     }
 
-    /// Takes the responses of a round, and returns the totals that have changed. Returns `None` if a member has shown a
-    /// new fault, so that other replicas have to be asked first. `n_of` returns the N of a bucket.
+    /// Takes the responses of a round, and returns the totals that have changed. `n_of` returns the N of a bucket.
+    ///
+    /// Returns `None` if a member has shown a new fault. The reports are kept, but the totals wait for a further round,
+    /// in which `plan` asks other replicas.
     pub(super) fn add_up(
         &mut self,
         answers: impl Iterator<Item = (NodeId, Option<SizesResponse>)>,
@@ -173,7 +185,8 @@ impl QuotaLedger {
         share.since = next;
     }
 
-    /// Recomputes the totals that may have changed, and returns them. With `is_whole`, the result has every bucket.
+    /// Recomputes the totals that may have changed, and returns them. The result has `is_whole` set if it names
+    /// every bucket. Its cursor, `next`, is not used.
     fn compute_totals(&mut self, n_of: impl Fn(&str) -> u8) -> SizeReport {
         let is_reassigned = std::mem::take(&mut self.is_reassigned);
         let has_whole_report = std::mem::take(&mut self.has_whole_report);
@@ -196,8 +209,8 @@ impl QuotaLedger {
             if is_fully_reported {
                 total.unseen = 0;
             } else if is_reassigned {
-                // If the bucket had 100 bytes and the new reporters see 70, the other 30 are assumed to be on the
-                // absent replicas.
+                // What the new reporters lack of the old total is assumed to be on the skipped replicas. This estimate
+                // stays until the next reassignment, so that the total follows the changes that they report.
                 total.unseen = total.bytes.saturating_sub(reported);
             }
 
