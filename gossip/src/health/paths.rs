@@ -13,9 +13,17 @@
 //! A narrow path is tested every second, and is open again after three large echoes in a row have come back. The echoes
 //! travel over TCP, so a path whose MTU is small but known to both ends delivers them.
 //!
-//! The file also decides whom the operator is told to check. If paths to several peers are narrow and none is open,
-//! this node may be *isolated*, and the fault is then its own. Otherwise the peer is blamed. A `Sample` holds the
-//! measurements for one check, including the echoes that have come back.
+//! A node begins a regular test every 5 s, of the path that has gone longest without one. The health monitor calls
+//! `Paths::check` with a `Sample`, which has the present time, the peers, and the echoes that have come back since the
+//! last call.
+//!
+//! The file also decides whom the operator is told to check. Say node A has the peers B and C in its data centre:
+//!
+//! | path to B | path to C | blamed |
+//! |---|---|---|
+//! | narrow | open, and has delivered a large echo while B's were lost | B |
+//! | narrow | open, but has not | none yet, because it may turn narrow too |
+//! | narrow | narrow | A itself, which is *isolated* |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -143,7 +151,8 @@ impl Path {
         self.tested_at = Some(now);
     }
 
-    /// Whether the path needs a test before its turn.
+    /// Whether the path needs a test before its turn. A narrow path needs one every second. A silent path, or one to a
+    /// suspect or down peer, needs one every 5 s if the peer still answers other messages.
     fn needs_early_test(&self, node: NodeId, sample: &Sample) -> bool {
         let is_untested_for = |interval| self.tested_at.is_none_or(|at| sample.now >= at + interval);
         if self.is_narrow() {
@@ -181,7 +190,8 @@ pub(super) struct Paths {
     paths: BTreeMap<NodeId, Path>,
     /// When the next path has its turn.
     next_turn: Duration,
-    /// The send time of the latest large echo that has come back over any open path.
+    /// The send time of the latest large echo that has come back over any open path. `Path::has_witness` is derived
+    /// from it.
     passed_at: Duration,
 }
 
@@ -241,7 +251,8 @@ impl Paths {
 
         path.send_large(echo.node, now, actions);
 
-        // The other paths show which end is at fault. If they are all narrow too, it is this node.
+        // After the second loss, test the other paths too. They show which end is at fault: if they all turn narrow, it
+        // is this node.
         if path.losses == DOUBT_AFTER_LOSSES {
             for other in self.paths.values_mut() {
                 if other.is_open() && !other.is_being_tested() {
@@ -255,6 +266,7 @@ impl Paths {
     fn expire_echoes(&mut self, sample: &Sample, actions: &mut Vec<Action>) {
         for (node, path) in &mut self.paths {
             let Some(echo) = path.awaited else { continue };
+            // `distance` is the round trip to a peer in another data centre, and zero for a near one.
             let deadline = echo.sent_at + ECHO_TIMEOUT + sample.peers[node].distance * ECHO_TRIPS;
             if sample.now < deadline {
                 continue;
@@ -316,6 +328,7 @@ impl Paths {
             return false;
         }
 
+        // If only paths to far peers are narrow, the fault could be in the link between the data centres.
         self.narrow_paths().any(|(_, path)| path.is_near)
     }
 

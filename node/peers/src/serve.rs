@@ -60,8 +60,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Answers a control message. Both have at most `CONTROL_BYTES_MAX` bytes.
     fn control(&self, from: NodeId, from_addr: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
-    /// Whether the sender should keep waiting for a control message that has had no response for `waited`. This is for
-    /// responses that depend on other transfers, which have their own time limits.
+    /// Whether this node is still working on a control message that it has not answered for `waited`, so that the
+    /// sender should keep waiting. This is for responses that depend on other transfers, which have their own time
+    /// limits.
     fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
         let _ = (message, waited);
         false
@@ -151,7 +152,8 @@ impl PeerServer {
         let mut session = Session::new(Arc::clone(&self), from_addr, handshake);
         let Some(tls) = self.network.identity().tls() else { return serve(stream, session, drain).await };
 
-        // Waiting for the first byte and the TLS key exchange share one time limit.
+        // Waiting for the first byte and the TLS key exchange share one time limit. For a new session, `next_check` is
+        // the end of the time for the handshake's first step.
         let limit = session.next_check();
         match timeout_at(limit, FirstBytes::peek(&mut stream)).await {
             Ok(Ok(FirstBytes::Tls)) => {}
@@ -165,6 +167,8 @@ impl PeerServer {
 
         match timeout_at(limit, tls.accept(stream)).await {
             Ok(Ok((stream, exporter))) => {
+                // `exporter` is keying material of this TLS connection. The proofs of the secret include it, so they
+                // are valid on no other connection.
                 session.on_tls(exporter);
                 serve(stream, session, drain).await;
             }
@@ -180,8 +184,9 @@ async fn serve(
     session: Session,
     mut drain: watch::Receiver<bool>,
 ) {
-    // The first wrapper notes when bytes move. The second adds interim responses (`102 Processing`) to what hyper
-    // writes, which show the sender that a slow request is making progress.
+    // `progress` notes when bytes move, so that a connection does not count as idle during a long transfer. `interim`
+    // adds `102 Processing` responses to what hyper writes, which show the sender that a slow request is making
+    // progress.
     let stream = session.progress.of(stream);
     let stream = session.interim.on(stream);
 
@@ -206,12 +211,14 @@ async fn serve(
                 draining = true;
                 session.drain();
 
-                // If the peer has yet to fetch the rest of a batch's results, the connection must stay open. The
-                // response with the last results closes it.
+                // The results of a batch can come in several responses, each of which the peer requests. If it has yet
+                // to fetch some, the connection must stay open, and the response with the last results closes it.
                 if !session.owes_results() {
                     connection.as_mut().graceful_shutdown();
                 }
             }
+            // Close the connection if a step of the handshake takes too long, or if it is idle for too long. Activity
+            // moves the deadline, so it is checked again after the sleep.
             () = sleep_until(session.next_check()) => {
                 if session.is_overdue(Instant::now()) {
                     return;

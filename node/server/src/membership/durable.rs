@@ -7,8 +7,13 @@
 //! 2. The task calls [`HasDurableState::once_durable`] with a callback that sends the response.
 //! 3. The file thread writes the state, and the task then runs the callback.
 //!
-//! Each kind of state implements [`DurableState`], and has at most one write under way. All changes that arrive during that
-//! write go together in the next one.
+//! Each kind of state implements [`DurableState`], and has at most one write under way. All changes that arrive during
+//! that write go together in the next one. Say the votes 2 and 3 are cast while vote 1 is being written. When that
+//! write ends, the response for vote 1 is sent. One more write then stores the latest state, and the responses for 2
+//! and 3 follow it.
+//!
+//! After a failed write, its callbacks get the error. This file has no timer: the write is retried when the task next
+//! calls `store` after a pause, or at once if another callback waits.
 //!
 //! The type parameter `H` is the *holder*: the struct of the membership task that contains the state, such as `Member`.
 //! A `Continuation<H>` is a closure that the file thread sends back, and that the task runs on the holder.
@@ -46,8 +51,8 @@ pub(super) trait DurableState<H>: Send + Sized + 'static {
     /// Acts on the state that is now on disk, before any response is sent. `_before` is the state that it has replaced.
     fn on_stored(_holder: &mut H, _before: Option<Self>) {}
 
-    /// Called after a failed write. Returns true if the holder has gone back to the state on disk. Otherwise the write
-    /// is retried.
+    /// Called after a failed write. The holder may undo its unsaved changes, and go back to the state on disk. It
+    /// returns true if it has. Otherwise the changes stay, and the write is retried.
     fn withdraw(_holder: &mut H) -> bool {
         false
     }
@@ -133,6 +138,7 @@ pub(super) trait HasDurableState: Sized + 'static {
         }
 
         let waiting = std::mem::take(&mut writes.waiting);
+        // If the current state is on disk already, the callbacks run without a write.
         let Some(save) = T::unsaved(self) else {
             for then in waiting {
                 then(self, Ok(()));
@@ -157,6 +163,7 @@ fn finish_write<T: DurableState<H>, H: HasDurableState>(
 
     let result = match written {
         Ok(state) => {
+            // A success ends the pause of an earlier failure.
             writes.paused_until = now;
             let before = writes.durable.replace(state);
             T::on_stored(holder, before);

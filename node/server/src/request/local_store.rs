@@ -4,6 +4,18 @@
 //! what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The caller's callback gets the
 //! result exactly once, either before the call returns or later, from any thread.
 //!
+//! These methods write:
+//!
+//! | method | this node is | it writes |
+//! |---|---|---|
+//! | `update` | a replica | a client's change, as a new version |
+//! | `update_hints` | a fallback | the same, but only into hints |
+//! | `merge` | a replica | an object that another node has built |
+//! | `keep_hint`, `keep_own_hint` | any node | such an object, as a hint for another node |
+//! | `propose` | the leader of a register | a client's change, as a new version |
+//! | `accept`, `confirm` | another replica of a register | the version that the leader has proposed |
+//! | `learn` | a replica of a register | a version that a majority already has |
+//!
 //! Two ideas recur in this file:
 //!
 //! - `planned` is the epoch of the topology for which the operation was planned. If the key's partition has other
@@ -11,8 +23,7 @@
 //! - Just before the store writes, it calls a `claim` function. That returns the callback for the end of the write, or
 //!   `None` to cancel the write because it has become too late.
 //!
-//! The methods from `propose` to `learn` serve linearizable buckets. The leader of a round *proposes* a new version,
-//! the other replicas *accept* it, and a replica *learns* a version that a majority already has.
+//! Hints are always handled on a disk thread.
 
 use std::sync::Arc;
 
@@ -56,9 +67,11 @@ impl LocalStore {
 
     /// Performs a client's write ([`Store::update`]).
     ///
-    /// There are two results. The first is the updated object: it is returned if memory was enough. Otherwise this
-    /// returns `None`, and a disk thread passes it to `updated`. The second follows an `Ok`: `durable` is called when
-    /// the write has reached the disk, or has failed.
+    /// The results come in two stages:
+    ///
+    /// 1. The updated object, or an error. If memory was enough, this is the return value, and `updated` is never
+    ///    called. Otherwise this returns `None`, and a disk thread passes the result to `updated`.
+    /// 2. Only after an `Ok`: `durable` is called when the write has reached the disk, or has failed.
     ///
     /// Nothing is written unless `may_begin` is true. It is checked at the start, and again once the store has admitted
     /// the write and read the current object.
@@ -80,7 +93,7 @@ impl LocalStore {
             return Some(Err(StoreError::GivenUp));
         }
 
-        // If the store does not claim the callback, it is still here for the disk thread.
+        // `claim` takes `durable` only if the store goes on to write. Otherwise it is still here for the disk thread.
         let mut durable = Some(durable);
         let claim = || -> Option<WriteCallback> {
             let durable = durable.take_if(|_| may_begin())?;
@@ -133,7 +146,8 @@ impl LocalStore {
     ) {
         tracing::trace!(target: "rondo::step", "merge into {key:?}");
 
-        // Either the store keeps the callback, or it returns an error. Both cases share `merged`, which is taken once.
+        // `merged` is called either by the store when the write ends, or here if the store returns an error. So both
+        // share it.
         let merged = Arc::new(Mutex::new(Some(merged)));
         let merged_for_store = merged.clone();
         let claim = |concurrent| -> Option<WriteCallback> {
@@ -183,6 +197,7 @@ impl LocalStore {
             store.registers().propose(&proposal, consulted.as_ref(), planned, mode, claim)
         };
 
+        // This first attempt has not waited in a queue, so it is always wanted.
         match propose(&self.store, IoMode::NonBlocking, &|| true) {
             Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed).on(key)),
             result => proposed(result),
@@ -264,7 +279,7 @@ impl LocalStore {
         + Sync
         + 'static,
     ) {
-        // Either the store keeps the callback, or it returns an error. Both cases share `written`, which is taken once.
+        // `written` is called either by the store when the write ends, or by `report_failure`. So both share it.
         let written = Arc::new(Mutex::new(Some(written)));
         let written_for_store = written.clone();
 

@@ -2,10 +2,16 @@
 //!
 //! - `POST /v1/admin/defaults` sets the default N, R, W, `strict` and `compatibility`.
 //! - `POST /v1/admin/spread` is a shortcut for a cluster with several regions. It gives every region replica slots
-//!   (*places*), and sets N to their total and R and W to `local-quorum`.
+//!   (`places` in the code), and sets N to their total and R and W to `local-quorum`. With the slots `eu=3 us=3`, N
+//!   becomes 6.
 //!
-//! A new default N starts a *resize*, in which the buckets that follow the default gain or lose replicas. The response
-//! says what the change does to each bucket ([`effects`]). With `?plan=true` nothing changes.
+//! A new default N starts a *resize*, in which the buckets that follow the default gain or lose replicas. Both routes
+//! end in `change_defaults`, which takes these steps:
+//!
+//! 1. Describe what the change does to each bucket ([`effects`]), and check that the data will fit on the disks. With
+//!    `?plan=true`, it stops here.
+//! 2. Store the new defaults in the catalogue, and wait until the voters have begun the resize.
+//! 3. Request the new replica slots, if they differ. The data moves after the response.
 //!
 //! A `strict` bucket refuses requests that are valid but probably mistakes. `compatibility` names the release whose API
 //! results the cluster gives.
@@ -46,6 +52,7 @@ struct NoFields {}
 pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let allowed = r#"{"n":3,"r":"quorum","w":"quorum","strict":true,"compatibility":"0.5.0"}, or a part of it"#;
     let (command, space) = Command::read_move(state, parts, incoming, allowed).await?;
+    // The replica slots stay as they are.
     let places = state.view()?.topology().places().clone();
     change_defaults(state, command, places, space).await
 }
@@ -56,6 +63,7 @@ pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     let (Command { body: NoFields {}, is_plan, by }, space) = Command::read_move(state, parts, incoming, "{}").await?;
 
     let places = state.view()?.topology().propose_slots_everywhere();
+    // `places` has one entry for each region.
     if places.iter().len() < 2 {
         let detail = "the cluster has no second region: start that region's nodes with `--region NAME` first";
         return Err(Problem::new(Kind::ChangeRefused, detail));
@@ -164,7 +172,8 @@ fn check_places(view: &View, places: &ReplicaSlots) -> Result<(), Problem> {
 
 /// Waits until the topology shows the resize to `n`, or shows other moves, after which the resize begins at once.
 ///
-/// A client may wait after the response until no partition moves. This ensures that it then waits for the resize too.
+/// After the response, a client may wait until no partition moves. If the resize had not begun by then, that client
+/// would see no moves, and take the resize for complete.
 async fn wait_until_resize_begins(service: &Service, n: ReplicationFactor) {
     let has_begun = |view: &View| {
         // `DEFAULTS` stands for the buckets that follow the default N, and `after` is their N once the resize is

@@ -170,6 +170,7 @@ impl<'a> StateRequest<'a> {
         timing: &'a mut RequestTiming,
     ) -> Result<Self, Problem> {
         params::refuse_metadata(&parts.headers)?;
+        // `of_many_keys` refuses `Rondo-Context` and `Rondo-Ttl`.
         let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
         let bucket = http.service().bucket(key.bucket());
         let options = headers.request_options(&Query::default(), &bucket, http.limits())?;
@@ -182,8 +183,9 @@ impl<'a> StateRequest<'a> {
         let lock_key = Key::new(key.bucket(), &format!("{name}{LOCK_SUFFIX}")).map_err(path::refused)?;
         let client = Client::of(&parts.extensions);
 
-        // `for_bulk_request` waits for the rate limits of both the bucket and the client. The client's limits have counted this
-        // request already, so it passes an anonymous client, which has none.
+        // Despite its name, `for_bulk_request` builds the request for one key. It waits for the rate limits of both the
+        // bucket and the client. The client's limits have counted this request already, so it gets an anonymous client,
+        // which has no limits. The real client is put back below.
         let admitting = ObjectRequest::for_bulk_request(http, &Client::ANYONE, state_key, options);
         let Ok(admitted) = tokio::time::timeout(RATE_LIMIT_WAIT_MAX, admitting).await else {
             return Err(admission::over_limit(Reason::BucketRate, "the bucket", RATE_LIMIT_WAIT_MAX));
@@ -294,9 +296,10 @@ async fn read(
     timing: &mut RequestTiming,
 ) -> Result<(Option<Bytes>, Condition), Problem> {
     let read = get::fetch(http, request, timing).await;
+    // The client's request is a write, so the error must state an outcome, even though this step only reads.
     let object = read.map_err(|failure| failed(http, failure, request, RequestKind::Write))?.object;
 
-    // If the object has several versions, every node takes the same one.
+    // `shown` yields the versions that a reader sees. If there are several, every node takes the same first one.
     let now_us = http.service().wall_us();
     let conflict = request.bucket.conflict;
     let value = object.shown(now_us, conflict).next().and_then(|version| version.value.clone());

@@ -1,9 +1,18 @@
 //! Finds the *gaps* of a backup: the buckets and writes that it will lack.
 //!
-//! A backup continues without the regions that are out of reach, and records what it lacks (B6). Its *writer*, which is
-//! `rondo backup` or a node, asks for the gaps first, and then names the absent regions in each request, as `without`.
-//! So all partitions lack the same buckets. A writer of an earlier release names no regions, and so never gets a page
-//! that lacks a bucket.
+//! A backup continues without the regions that are out of reach, and records what it lacks (B6). Say the region `us` is
+//! out of reach. The fields of `Gaps` then have:
+//!
+//! | field | content |
+//! |---|---|
+//! | `absent_regions` | `us`, so that the backup does not ask its members |
+//! | `latest_writes_of` | `us`, which may have acknowledged writes that no other region has yet |
+//! | `buckets` | the buckets that have a partition whose replicas are all in `us` |
+//! | `unknown_buckets` | true if there may be more such buckets, whose names only `us` knows |
+//!
+//! The backup's *writer*, which is `rondo backup` or a node, asks for the gaps first, and then names the absent regions
+//! in each request, as `without`. So all partitions lack the same buckets. A writer of an earlier release names no
+//! regions, and so never gets a page that lacks a bucket.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +35,11 @@ pub(super) fn replicas(view: &View, partition: PartitionId, n: ReplicationFactor
     all.iter().copied().filter(|replica| !is_in(view, without, *replica)).collect()
 }
 
-/// The replicas from which one can copy all buckets of a partition, leaving out the regions in `without`.
+/// The replicas that each have all reachable buckets of a partition, leaving out the regions in `without`.
 ///
-/// The replicas for a smaller N are also replicas for every larger N. So the result is the list for the smallest N that
-/// has any replica left. `factors` has the N of all buckets.
+/// `factors` has the N of all buckets. The replicas for a smaller N are also replicas for every larger N. So the result
+/// is the list for the smallest N that has any replica left. Say N=1 gives A, and N=3 gives A, B and C. The result is
+/// A, or B and C if A's region is left out.
 pub(super) fn common_replicas(
     view: &View,
     partition: PartitionId,
@@ -128,7 +138,8 @@ impl Backups {
         let buckets = &self.parts.buckets;
         let mut missing = BTreeSet::new();
 
-        // Buckets with the same `Quorums` have the same replicas, so each such set is checked once.
+        // Buckets with the same `Quorums` have the same replicas, so each such set is checked once. `names` has those
+        // that are in the catalogue, whether or not they have data.
         for (quorums, names) in buckets.by_quorums(view) {
             if !has_partition_only_in(view, quorums, &gaps.absent_regions) {
                 continue;

@@ -5,8 +5,14 @@
 //! differently. The ring is cut into 16,384 *slices*, each the size of the smallest possible partition. All keys of a
 //! group are in one slice, and spread evenly within it, so the first rows of a slice stand for its rest.
 //!
-//! A survey reads the first page of every slice that has rows. It spends what is left of its budget (a limit on rows,
-//! bytes and time) on the slices with the largest unread part, and then scales up what it has read of each.
+//! A survey has a *budget*, a limit on rows, bytes and time. It takes three steps:
+//!
+//! 1. Read the first page of every slice that has rows.
+//! 2. Spend the rest of the budget on the slices with the largest unread part.
+//! 3. Scale up what was read of each slice.
+//!
+//! Say the first 16 rows of a slice span a ten-thousandth of its tokens, and all belong to the group `acme`. The slice
+//! then has about 150,000 rows, and so has `acme`. If the whole slice fits into one page, its count is exact.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -25,7 +31,7 @@ const FIRST_ROWS: usize = 16;
 /// The maximum number of groups that are counted in a slice. A slice's rows come in hash order, so a large group is
 /// among the first that appear.
 const GROUPS_MAX: usize = 8;
-/// A group is large if it is this many times the size of an average partition, not counting the group itself.
+/// A group is large if it is at least this many times the size of an average partition, not counting the group itself.
 const SHARES_MIN: u64 = 10;
 /// A group that is below both of these minimums is never large.
 const LARGE_KEYS_MIN: u64 = 100_000;
@@ -90,6 +96,8 @@ impl Surveyor<'_> {
         let mut slices = Vec::new();
         let mut covered_partitions = 0.0;
         for partition in order {
+            // `partitions.of()` is the ring's number of partitions, and `tokens` gives a partition's first and last
+            // token.
             covered_partitions += self.read_first_pages(partitions.of().tokens(partition), &mut slices, &mut budget);
         }
 
@@ -113,7 +121,8 @@ impl Surveyor<'_> {
         let mut from = first;
 
         while !budget.is_spent() {
-            // Looking for the next row skips all empty slices at once.
+            // Reading one row finds the next slice that has rows, and so skips all empty slices at once. If that row is
+            // damaged, its key is only in `probe.last`.
             let Ok(probe) = self.store.scan_tokens((from, last), None, 1, PAGE_BYTES_MAX) else { break };
             let next_row = probe.rows.first().map(|(row, _)| row).or(probe.last.as_ref());
             let Some(next_row) = next_row else { return 1.0 };
@@ -168,6 +177,7 @@ impl Surveyor<'_> {
         for (row, envelope) in page.rows {
             let Ok(key) = Key::from_row(row) else { continue };
             let mut usage = BucketUsage::default();
+            // A row that cannot be decoded is skipped.
             if usage.add_row(&key, &envelope, self.now_us, &self.properties.get(key.bucket())).is_some() {
                 slice.add(&key, &usage);
             }

@@ -25,7 +25,7 @@ use crate::state::HttpState;
 /// The error response for a failed request. For a write, it contains the outcome.
 pub(crate) fn failed(state: &HttpState, failure: Failure, request: &ObjectRequest, kind: RequestKind) -> Problem {
     let (problem, outcome) = match failure {
-        // The errors in this first group state no outcome.
+        // These three return early, and so state no outcome.
         Failure::ContextNotReached => {
             let detail = "no reachable replica has the write that Rondo-Context refers to";
             return Problem::new(Kind::ContextNotReached, detail);
@@ -81,6 +81,8 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, request: &ObjectReques
             let detail = "a replica's disk is nearly full; nothing was written, but reads still work";
             (Problem::new(Kind::LowDisk, detail), Outcome::NotApplied)
         }
+        // Only `Busy` is expected here. `IndexBuilding` and `QueryTooOld` are failures of listings, and the caller of a
+        // read handles `NeedsMemory` by reading again.
         Failure::Busy | Failure::IndexBuilding(_) | Failure::QueryTooOld | Failure::NeedsMemory(_) => {
             let detail = "too many requests are waiting for disks or other nodes; the request was not started";
             (Problem::new(Kind::Refused(Reason::Queues), detail), Outcome::NotApplied)
@@ -141,7 +143,7 @@ pub(crate) fn answered(acked: u8, required: u8) -> String {
 /// Names the key's replicas that are missing at the moment, if this node knows of any.
 pub(crate) fn missing_replicas(state: &HttpState, request: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let view = state.view().ok()?;
-    // The topology derives the bucket's current N from the N with which the bucket began.
+    // `first_n` is the N with which the bucket began. The topology knows of later resizes, and derives the current N.
     let n = view.replication(request.key.bucket(), request.bucket.first_n());
 
     let missing = absence::of_replicas(&view, request.key.token(), n, kind, |node| state.service().is_failing(node));
