@@ -2,13 +2,24 @@
 //!
 //! An [`Exchange`] either *copies* a partition to this node, which becomes a replica (`copying.rs`), or *leaves* a
 //! partition by sending a replica the rows that it lacks (`leaving.rs`). The server gets the exchange from
-//! `Transfers::next`, and calls [`Exchange::step`] with the result of each action.
+//! `Transfers::next`, carries out each action, and calls [`Exchange::step`] with the result. Both kinds first compare
+//! Merkle trees. A copy then fetches each page while it merges the previous one:
+//!
+//! ```text
+//! action                                   resulting event
+//! Move { request for page 1, no rows }     Moved { page 1 }
+//! Move { request for page 2, page 1 }      Moved { page 2, merged }
+//! Move { no request, page 2 }              Moved { merged }
+//! Sync                                     Synced(true)
+//! Finish
+//! ```
 //!
 //! This file has what both kinds share. They end as soon as the topology no longer calls for them. After a failure, a
 //! copy waits and retries, whereas leaving ends and is scheduled again later.
 //!
 //! A *source* is an old replica from which this node copies. A partition moves in *phases*, each of which begins with a
-//! new topology. The `ReplicaPair` has this node's store and view, and the other node as its `peer`.
+//! new topology, and `since` is the epoch of that topology. The `ReplicaPair` has this node's store and view, the other
+//! node as its `peer`, and the largest N of any bucket as `n_max`.
 
 use std::time::Duration;
 
@@ -38,7 +49,7 @@ pub enum Event {
     Continue,
     /// The result of [`Action::Move`].
     Moved {
-        /// The answer to the question. `None` if there was no question or no answer.
+        /// The response to the `request`. `None` if there was no request, or the other node did not respond.
         answer: Option<AntiEntropyResponse>,
         /// Whether all rows are merged. True if there were none.
         merged: bool,
@@ -50,7 +61,8 @@ pub enum Event {
 /// What the driver must do. Exactly one action is outstanding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask the other node, and at the same time merge rows here. [`Event::Moved`] follows when both have ended.
+    /// Send `request` to the other node, and at the same time merge `rows` here. [`Event::Moved`] follows when both
+    /// have ended.
     Move {
         /// The request. The driver delays it if either node is throttling background work.
         request: Option<AntiEntropyRequest>,
@@ -63,7 +75,7 @@ pub enum Action {
     Sync,
     /// Wait for this time. [`Event::Continue`] follows.
     Wait(Duration),
-    /// The exchange is over.
+    /// The exchange is over, whether it has succeeded or failed.
     Finish,
 }
 
@@ -102,8 +114,10 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Copies what this node lacks from a source that has installed the topology `since`. `is_last` is true if this is
-    /// the partition's last source.
+    /// Copies what this node lacks from one source, once that has installed the topology `since`.
+    ///
+    /// A partition can have several sources, with one exchange for each. `is_last` is true for the last of them, after
+    /// which this node has all of the partition's writes.
     pub(super) fn copy(partition: PartitionId, source: NodeId, since: Epoch, is_last: bool) -> Self {
         Self::new(partition, source, since, Purpose::Copy(Copying::new(partition, since, is_last)))
     }
@@ -190,16 +204,17 @@ impl Exchange {
         let this = pair.view.this();
         let placement = pair.view.placement_of(self.partition, pair.n_max);
 
-        // Leaving ends if this node has become a replica again.
+        // Leaving is needed only as long as this node is not a replica again.
         if !self.is_copy() {
             return !placement.takes_writes(this);
         }
 
-        // A copy ends if the partition has entered another phase, or if the peer is no longer a source.
+        // A copy is needed only in the phase in which it began, and only while the peer is one of this node's sources.
         if placement.since != self.since {
             return false;
         }
-        // `handovers` lists each new replica of the partition (`receiver`) with its sources.
+        // `handovers` lists each new replica of the partition (`receiver`) with its sources. It has nothing to do with
+        // the handover of a drained node.
         let is_from_peer =
             |handover: IncomingReplica| handover.receiver == this && handover.sources.contains(&self.peer);
         pair.view.topology().handovers(self.partition).into_iter().any(is_from_peer)

@@ -33,7 +33,21 @@ use crate::wire::{
 /// An upper bound for the fixed fields of any message. It does not include the key or the metadata texts.
 const OVERHEAD_BYTES: usize = 128;
 
-/// The byte that identifies a request. The modules `list` and `evaluators` define further kinds.
+/// The byte that identifies a request.
+///
+/// | kind | asks the replica to |
+/// |---|---|
+/// | `MERGE` | merge an object into its row |
+/// | `MERGE_WITH_BASE` | do the same; it also has the digest of the coordinator's earlier row, to speed that up |
+/// | `READ` | return its object, the object's digest, or its hints for the key |
+/// | `FORWARD` | coordinate a client's write |
+/// | `HINT` | keep an object for another replica, which is unreachable |
+/// | `DELIVER` | merge an object that was kept for it as a hint |
+/// | `REGISTER` | take part in a request on a linearizable key |
+///
+/// The module `list` defines the kinds for listings. `evaluators` defines those by which two nodes avoid evaluating
+/// conditional writes of one key at once: `ReadForCondition` and `MayEvaluate`. Its constants, such as
+/// `evaluators::READ`, are not the ones of the same name here.
 mod request_kind {
     pub(super) const MERGE: u8 = 1;
     pub(super) const READ: u8 = 2;
@@ -45,6 +59,10 @@ mod request_kind {
 }
 
 /// The byte that identifies a reply. The modules `list` and `evaluators` define further kinds.
+///
+/// `MISSING` to `UNKNOWN_WITH_OBJECT` answer a read. *Unknown* means that the replica may lack writes of the key, so
+/// that its reply does not count towards R. `MOVED` refuses a request that was planned for other replicas, and names
+/// the present ones.
 mod reply_kind {
     pub(super) const MERGED: u8 = 1;
     pub(super) const MISSING: u8 = 2;
@@ -81,6 +99,7 @@ impl ReplicaRequest {
                 out.extend_from_slice(&[VERSION, request_kind::READ, want_code(*want)]);
                 put_key(out, key);
             }
+            // These two functions write the version and the kind themselves.
             Self::ReadForCondition { key, want } => evaluators::put_read(out, key, *want),
             Self::MayEvaluate { key, ticket } => evaluators::put_permission_request(out, key, *ticket),
             Self::Forward(write) => {
@@ -89,6 +108,7 @@ impl ReplicaRequest {
             }
             Self::List(query) => {
                 out.push(VERSION);
+                // This writes the kind, which depends on the features that the query uses.
                 list::put_query(out, query);
             }
             Self::Hint { target, key, object, durability } => {
@@ -151,8 +171,8 @@ impl ReplicaRequest {
         }
     }
 
-    /// Estimates the encoded size, to reserve a buffer and to limit the bytes in flight. The estimate is never much too
-    /// low.
+    /// Estimates the encoded size, to reserve a buffer and to limit the bytes in flight. It is not an upper bound, but
+    /// is never far below the true size.
     pub fn bytes_expected(&self) -> usize {
         let (key, value_len) = match self {
             Self::Merge { key, object, .. } | Self::Hint { key, object, .. } | Self::Deliver { key, object } => {

@@ -9,12 +9,16 @@
 //! Members send their problems to each other by the names of the variants and fields (`problem/wire.rs`). So a new
 //! variant can go anywhere, and a released one must keep its names and its meaning.
 //!
-//! Some terms in the variants:
+//! Three methods say how a problem affects the *verdict*, the overall health of the cluster. Each includes the one
+//! before it, except that `is_reason` leaves out `NoQuorum`:
 //!
-//! - A *recovery* (`rondo recover`) continues the cluster without members that are permanently lost.
-//! - A *conversion* changes the mode or the N of a bucket that has keys. It copies them aside and writes them back.
-//! - A *move* copies partitions to their new replicas after the topology has changed.
-//! - The *verdict* is the overall health of the cluster. `degrades` and `stores_nothing` say how a problem affects it.
+//! | method | meaning | example |
+//! |---|---|---|
+//! | `stores_nothing` | the member counts for no write quorum | `DiskFull` |
+//! | `degrades` | the cluster is not healthy, even if all replicas respond | `LinkDown` |
+//! | `is_reason` | the status names it as a cause of bad health | `Absent` |
+//!
+//! For most problems, such as `BackupOld`, all three are false, and the status only shows advice.
 
 mod remedy;
 mod sentence;
@@ -44,7 +48,7 @@ pub(crate) const UNSET_ZONE: &str = "default";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Problem {
-    // Members and quorums, as the node that answers sees them.
+    // Members and quorums, as seen by the node that serves the request for the status.
     /// A member does not serve. `down` has all members that are down, and `way_out` says how to continue without them.
     Absent { member: String, why: Absence, way_out: WayOut, down: Vec<String> },
     /// A member has not responded to the request for its problems.
@@ -58,10 +62,12 @@ pub enum Problem {
     /// Requests to these buckets fail in `failing` of all `partitions`, for clients in `sites`. An empty list means all
     /// sites.
     NoQuorum { buckets: BucketSet, shortage: Shortage, failing: usize, partitions: usize, sites: Vec<String> },
-    /// A recovery gave up most replicas of some keys of a linearizable bucket.
+    /// `rondo recover`, which continues the cluster without permanently lost members, gave up most replicas of some
+    /// keys of a linearizable bucket.
     BucketLost { bucket: String },
-    /// A bucket refuses clients during its conversion. `copied` counts the keys that were copied aside, and `written`
-    /// those that were written back, or is `None` before that step.
+    /// A bucket refuses clients during its *conversion* to another mode or N, which copies its keys aside and then
+    /// writes them back. `copied` and `written` count the keys of these two steps. `written` is `None` before the
+    /// second.
     BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<WaitReason> },
     /// The cluster is too small for the default N.
     DefaultNTooHigh { n: u8, room: ReplicaCapacity },
@@ -136,9 +142,9 @@ pub enum Problem {
     DataSetAside { member: String, folder: String },
 
     // Work that is stuck.
-    /// The node that answers has left the cluster, and hands over its last data.
+    /// The node that serves the request for the status has left the cluster, and hands over its last data.
     NoLongerMember,
-    /// A member with an old disk cannot vote again while these members are down.
+    /// A member that has started on an old copy of its disk cannot act as a voter again while these members are down.
     VotesStuck { member: String, down: Vec<String> },
     /// `target` is up, but does not accept the hints that `member` keeps for it.
     HintsStuck { member: String, target: String },
@@ -264,7 +270,7 @@ pub struct NewNodes {
     pub zone: Option<String>,
 }
 
-/// What holds up a move.
+/// What holds up a *move*: the copying of partitions to their new replicas after the topology has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum MoveBlocker {
@@ -290,7 +296,8 @@ pub enum Certificate {
 }
 
 impl Problem {
-    /// The check that finds this problem, which also decides its severity. `None` for a check of a later release.
+    /// The *check* that finds this problem: the category under which the API reports it, and which decides its
+    /// severity. `None` for a `Worded` problem whose check only a later release has.
     pub fn check(&self) -> Option<Check> {
         let check = match self {
             Self::NoQuorum { .. } | Self::BucketLost { .. } => Check::Quorum,

@@ -3,8 +3,14 @@
 //!
 //! Six more messages are defined beside their types in higher layers. `service/peer.rs` imports and answers them all.
 //!
-//! A *disk report* says how far the sender's disk has come, and what the sender remembers of the receiver's disk. From
-//! it, a node can learn that it has started on an old copy of its disk.
+//! A *control message* is any request between nodes other than a replica operation. Each unit struct here declares one,
+//! by implementing `ControlMessage`:
+//!
+//! - `TAG` is the first byte of the request's and the response's *frame*. The *payload* follows it.
+//! - `Request` and `Response` are the payloads. `RawPayload` stands for bytes that the caller encodes itself.
+//! - `TIME_LIMIT` is how long the receiver may stay silent: 1 s by default.
+//! - `CHECKS_RESPONSIVENESS` makes the sender give up before that limit if the receiver does not respond at all.
+//! - `ON_MALFORMED` is the response to an undecodable request: the tag alone by default, or an `Empty` frame.
 
 use std::time::Duration;
 
@@ -27,6 +33,9 @@ pub(crate) const SLOW_REQUEST_LIMIT: Duration = Duration::from_secs(5);
 pub(crate) const WATCH_LIMIT: Duration = Duration::from_secs(3);
 
 /// Carries a message of the membership protocol in each direction, preceded by a [`DiskReport`].
+///
+/// The report says how far the sender's writes are durable, and what the sender remembers of the receiver's disk. From
+/// it, a node can learn that it has started on an old copy of its disk.
 ///
 /// The payloads are raw because encoding and decoding the report needs the state of the transport.
 pub(crate) struct MembershipMessage;
@@ -75,8 +84,8 @@ impl ControlMessage for RepairMessage {
 }
 
 impl RepairMessage {
-    /// The time limit for a complete round, in which a replica fetches everything that another one has. Its caller
-    /// gives up much earlier (`background/stability/rounds.rs`).
+    /// The time limit for a complete round, in which a replica fetches everything that another one has. A day is in
+    /// effect no limit: the caller decides when to give up (`background/stability/rounds.rs`).
     const ROUND_LIMIT: Duration = Duration::from_secs(86_400);
 
     /// Returns the time limit with which to send this request.
@@ -88,7 +97,9 @@ impl RepairMessage {
     }
 }
 
-/// Requests a page of what the receiver remembers of the sender's disk. The page begins at this ring token.
+/// Requests a page of what the receiver remembers of the sender's disk: its last reported state, and the writes that
+/// the sender may have acknowledged but has not reported as durable. A node asks for this when it starts. The page
+/// begins at the ring token in the request.
 pub(crate) struct DiskRecordMessage;
 
 impl ControlMessage for DiskRecordMessage {
@@ -163,7 +174,8 @@ impl ControlMessage for ChangeFeedMessage {
     }
 }
 
-/// Requests the *origins* of rows that the sender has copied from the receiver: when each row was last changed.
+/// Requests the *origins* of rows that the sender has copied from the receiver: when each row was last changed. With
+/// them, a row that moves keeps its position in the change feed.
 pub(crate) struct OriginsMessage;
 
 impl ControlMessage for OriginsMessage {

@@ -6,6 +6,10 @@
 //! 2. Each worker thread calls the function from [`Server::worker`], to get its own services for clients and peers.
 //! 3. [`Server::join`] starts the background loops and joins the cluster (`join.rs`).
 //!
+//! *Worker threads* serve the requests of clients and peers. One *control thread* owns the `Server`, and runs the
+//! background loops. Any code that sends requests to replicas needs a `Driver`, which coordinates them. A driver's
+//! connections belong to the thread that made it, so each thread makes its own (`driver_factory`).
+//!
 //! `end.rs` has the methods that stop a node.
 
 mod assembly;
@@ -77,7 +81,7 @@ pub enum MembershipEnd {
     Left,
     /// The node was removed while it was away. It can [begin again](Server::restart_as_new_node).
     Removed,
-    /// The members remember starts of this node that its disk lacks, so the disk is an old copy. The node must
+    /// The members remember a later start of this node than its disk does, so the disk is an old copy. The node must
     /// [start again](Server::restart_as_old_copy), to be refilled.
     Outdated,
 }
@@ -101,7 +105,8 @@ struct OpenedNode {
 impl Server {
     /// Opens the store, and starts the membership task. Call [`Server::join`] next.
     ///
-    /// `latencies` and `requests` read the HTTP server's measurements of its clients.
+    /// `premises` has what the process has already acquired: the data directory, the ports and the credentials.
+    /// `latencies` and `requests` are closures that read the HTTP server's measurements of its clients.
     pub fn start(
         premises: HostResources,
         settings: Settings,
@@ -140,6 +145,8 @@ impl Server {
         latencies: ClientLatencies,
         requests: ClientRequests,
     ) -> Result<Self, ServerError> {
+        // The parts are built in layers: the core (store, network and membership), then the state of the background
+        // work, and then `shared`, through which all threads reach both. `disk` runs the jobs that wait for the disk.
         let core = CoreParts::start(&opened, &settings)?;
         let (ready, readiness) = watch::channel(Readiness::Waiting("its start".into()));
 
@@ -161,8 +168,8 @@ impl Server {
             evaluators: Arc::default(),
             bound: opened.bound,
         };
-        // A repair cannot simply copy a linearizable key. It sends a request to the key's leader, and so needs a
-        // driver.
+        // Anti-entropy cannot repair a register (a linearizable key) by copying it. It has to send a request to the
+        // key's leader, and gets a driver for that.
         server.shared.anti_entropy.set_registers(server.new_driver());
 
         server.log_start();
@@ -186,7 +193,8 @@ impl Server {
         let network = self.network.clone();
         let shared = self.shared.clone();
         let new_driver = self.driver_factory();
-        // Each worker thread has its own handler for the requests of other nodes.
+        // `handlers` has a slot for each worker thread's handler of peer requests. `set` fills the calling thread's
+        // slot.
         let handlers = Arc::new(PerWorker::new(usize::from(self.settings.worker_threads)));
 
         move || {
@@ -301,8 +309,9 @@ impl Server {
         // `pace` slows background work down, so that clients do not have to wait for it.
         let pace = &anti_entropy.pace;
 
-        // A `worker` here is not a worker thread, but the handle through which a loop reports its activity for the
-        // status and the metrics.
+        // Despite the names, `workers` and `worker` have nothing to do with worker threads. `workers` is the list of
+        // the background loops, and a `worker` is the handle through which one loop reports its activity for the status
+        // and the metrics.
         workers.spawn("maintenance", |worker| maintenance::run(store.clone(), membership.clone(), worker));
 
         let delivery = HintDelivery {
@@ -313,6 +322,7 @@ impl Server {
             age_max: Duration::from_secs(self.settings.store.hint_age_s.into()),
         };
         workers.spawn("hints", |worker| handoff::deliver(delivery, self.network.clone(), worker));
+        // While this node is drained, sends other replicas the writes that only it may have.
         workers.spawn("handover", |worker| {
             handover::run(membership.drain.clone(), anti_entropy.clone(), self.clock, worker)
         });
@@ -367,8 +377,9 @@ impl Server {
 
 /// Tells the binary how the membership has ended.
 ///
-/// Each start of a node has a number. If the members know a higher number than this process has, that number is stored
-/// first, so that the next process takes one above it.
+/// Each start of a node has a number, and a process ends if the members know a higher one for its node. Say this is
+/// start 6, on a disk from an old copy, and they remember start 9. `successor::note` then stores 9, so that the next
+/// process takes a higher number instead of 7, with which it would end too.
 fn conclude_membership(end: ProcessEnd, directory: &DataDirectory) -> Result<MembershipEnd, ServerError> {
     match end {
         ProcessEnd::Left => Ok(MembershipEnd::Left),

@@ -2,11 +2,17 @@
 //! their number, sizes and ages.
 //!
 //! A new hint is [admitted](HintAccount::admit) before it is queued, and [taken back](HintAccount::take_back) if it is
-//! not written. A removed hint counts until its [removal is durable](HintAccount::finish_removal).
+//! not written. A removed hint counts until its [removal is durable](HintAccount::finish_removal). So the ledger
+//! includes every hint that may be on the disk. It also counts the writes in progress, each from `ledger.begin` to
+//! `ledger.end`:
 //!
-//! If stored hints are damaged, the ledger is *uncertain* until they have been
-//! [counted again](HintAccount::count_again). Meanwhile the account assumes that there may be hints for any node and of
-//! any age.
+//! | write | before it is queued | if it succeeds | if it fails |
+//! |---|---|---|---|
+//! | a new hint | `admit` adds it | `end_write` | `take_back` subtracts it |
+//! | a removal | `begin_removal` | `finish_removal` subtracts the hint | `end_write` |
+//!
+//! Rarely, stored hints are damaged. The ledger is then *uncertain* until they have been [counted
+//! again](HintAccount::count_again). Meanwhile the account assumes that there may be hints for any node and of any age.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -28,12 +34,14 @@ pub(in crate::store) struct HintAccount {
     ledger: Mutex<HintTotals>,
     /// True if the ledger matches the stored hints.
     is_certain: AtomicBool,
-    /// True if no hint is admitted. It is read while the ledger is locked.
+    /// True while the node is drained or leaving, and so refuses new hints. `admit` reads it while the ledger is
+    /// locked.
     pub(super) is_closed: AtomicBool,
     /// The pause after the hints could not be counted.
     backoff: Mutex<RetrySchedule>,
     pub(in crate::store) counters: HintCounters,
-    /// The nodes that have missed writes for which no hint is kept.
+    /// The nodes that have missed writes for which no hint is kept, for example for lack of room. Anti-entropy repairs
+    /// these nodes instead.
     pub(super) omissions: Omissions,
 }
 
@@ -81,7 +89,8 @@ impl HintAccount {
         self.is_certain.load(Ordering::SeqCst)
     }
 
-    /// Records that some hints were damaged and dropped.
+    /// Records that some hints were damaged and dropped. This only makes the ledger uncertain: `count_again` finds out
+    /// how many are gone.
     pub(in crate::store) fn lose(&self) {
         self.is_certain.store(false, Ordering::SeqCst);
     }
@@ -89,7 +98,8 @@ impl HintAccount {
     /// Counts the hints again if some were lost. A count is valid only if no hint is written during it, so several
     /// calls may be needed. Until then, the ledger counts too many. `now` is the store's count of seconds.
     pub(in crate::store) fn count_again(&self, engine: &dyn Engine, now: u64) {
-        // `None` while a hint is being written. If it is the same after the count, none was written in between.
+        // `idle_moment` is `None` while a write is in progress, and otherwise the number of writes begun so far. If it
+        // is the same after the count, no hint was written in between.
         let idle_before = self.ledger.lock().idle_moment();
         let mut backoff = self.backoff.lock();
         if idle_before.is_none() || self.is_certain() || !backoff.is_over(now) {
@@ -169,7 +179,11 @@ impl HintAccount {
         add_one(&self.counters.forgotten);
     }
 
-    /// The time when the oldest hint of the partition, or of all partitions, was stored.
+    /// When the oldest hint was stored, in µs since 1970, among those of `partition`, or among all if that is `None`.
+    /// Returns `None` if there are no hints.
+    ///
+    /// A tombstone is not reaped while an older hint exists, which could bring the value back. So the result may be too
+    /// early, but never too late (H5).
     pub(super) fn oldest(&self, partitions: PartitionCount, partition: Option<PartitionId>) -> Option<u64> {
         // A hint that could not be counted may be of any partition and any age.
         if !self.is_certain() {
@@ -183,9 +197,9 @@ impl HintAccount {
         let mut ledger = self.ledger.lock();
         ledger.end();
 
-        // The old hint is added first. The ledger keeps a count and the oldest time for each slice of the ring, and
-        // forgets the time when the count reaches 0. In the other order, that could happen while another hint exists,
-        // and a tombstone could be reaped too early (H5).
+        // The old hint is added back first. For each slice of the ring, the ledger keeps only a count and the oldest
+        // time, and forgets that time when the count reaches 0. In the other order, the count could pass through 0
+        // although a hint exists. `oldest` could then be too late, and a tombstone be reaped too early (H5).
         if let Some(replaced) = replaced {
             ledger.add(replaced);
         }

@@ -3,6 +3,13 @@
 //! A plain drain takes effect at once. With `--wait`, the request has `if_safe`: the node refuses it for as long as
 //! stopping the member would do harm that waiting can avoid, and this command retries until it is accepted. For
 //! example, another replica of the member's keys may be restarting, so that those keys would lose their quorum.
+//!
+//! The response, `Drained`, says whether the member may be stopped:
+//!
+//! - `drained` is false after `--undo`.
+//! - `wait_reason` is set if the member should not be stopped yet.
+//! - `handed_over` is true once the member has copied to other replicas the writes that only it may have.
+//! - `if_stopped.below_quorum` is the number of partitions that would lack a quorum without the member.
 
 use std::time::{Duration, Instant};
 
@@ -54,8 +61,8 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
     };
     let state: Drained = response.json()?;
 
-    // In a *handover*, a drained member copies to other replicas the writes that only it may have. Releases before
-    // 0.6.0 have none, so they report nothing to wait for although `handed_over` is false.
+    // Compatibility: releases before 0.6.0 do not hand over writes. They report nothing to wait for although
+    // `handed_over` is false, and the operator has to be warned.
     if state.drained && state.wait_reason.is_none() && !state.handed_over {
         say(&format!(
             "warning: keep the disk of {}, which may have the only copies of some writes. Handing them over needs \
@@ -83,6 +90,8 @@ fn describe(state: &Drained, args: &DrainArgs) -> String {
         return format!("{node} is drained. Every partition keeps its quorum if you stop it");
     }
 
+    // With `--wait`, the node has accepted the drain as safe, so this loss is one that no waiting avoids, as in a
+    // bucket with N = 1.
     let lost = counted(below_quorum, "partition", "partitions");
     if args.wait {
         return format!(

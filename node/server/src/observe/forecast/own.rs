@@ -4,7 +4,8 @@
 //! - A move has stalled, because this node's disk refuses the copies.
 //! - Members are down, and this node might have no room for its share of their data if they were removed.
 //!
-//! An estimate has to ask the other members, so it is made in the background, and the checks read the last result.
+//! An estimate has to ask the other members. So `look_ahead` makes it in the background and stores it in `outlook`, and
+//! the health checks `paused_copies` and `takeover_problem` only read that result.
 //!
 //! *Copies* are the rows that moves and repairs bring to this node. Its *room* is the number of bytes that they may add
 //! before they take the space that is kept for clients.
@@ -37,7 +38,7 @@ struct Occasion {
     absent: BTreeSet<NodeId>,
 }
 
-/// The result of the last estimate.
+/// The result of the last estimate. The default value, with no occasion and nothing missing, is the usual state.
 #[derive(Debug, Default)]
 pub(super) struct SpaceOutlook {
     occasion: Occasion,
@@ -45,6 +46,7 @@ pub(super) struct SpaceOutlook {
     missing_for_move: u64,
     /// The room that would be missing if the absent members were removed.
     missing_for_removal: u64,
+    /// When the estimate was made, on the monotonic clock.
     made_at: Now,
     /// Whether a background task is making the next estimate.
     is_being_made: bool,
@@ -54,6 +56,7 @@ impl Forecaster {
     /// Begins an estimate in the background if one is needed. Must be called every second.
     pub(crate) fn look_ahead(self: &Arc<Self>) {
         let Some(view) = self.parts.membership.now().view.clone() else { return };
+        // The room is unknown if the file system does not tell its size.
         let Some(room_bytes) = self.parts.store.copy_room_bytes() else { return };
 
         let is_stalled = self.is_move_stalled();
@@ -66,6 +69,7 @@ impl Forecaster {
             return;
         }
 
+        // The usual case: no move has stalled, and no absent member's data is a concern.
         if occasion == Occasion::default() {
             *outlook = SpaceOutlook::default();
             return;
@@ -83,7 +87,8 @@ impl Forecaster {
         let this = view.this();
         let mut outlook = SpaceOutlook::default();
 
-        // An empty proposal estimates the moves that are already under way or requested.
+        // `forecast` computes what each member would lack after a proposed change. An empty proposal covers just the
+        // moves that are already under way or requested.
         if occasion.is_stalled {
             let forecast = self.forecast(view, ProposedMove::default(), CountFreshness::Recent).await;
             outlook.missing_for_move = forecast.members[&this].missing_bytes;
@@ -124,9 +129,16 @@ impl Forecaster {
         absent
     }
 
-    /// Reports that this node's disk refuses copies: those of a move if one has stalled, and otherwise those of
-    /// repairs. As a disk fills, the store first refuses copies (`are_copies_paused`), and later also clients' writes
-    /// (`low_disk`).
+    /// Reports that this node's disk refuses copies.
+    ///
+    /// As a disk fills, the store first refuses copies (`are_copies_paused`), and later also clients' writes
+    /// (`low_disk`):
+    ///
+    /// | the disk refuses | a move has stalled | no move has stalled |
+    /// |---|---|---|
+    /// | nothing | `None` | `None` |
+    /// | copies | `MoveStuck` | `RepairsPaused` |
+    /// | clients too | `MoveStuck` | `None`: another check reports the full disk |
     pub(crate) fn paused_copies(&self, own_name: &str, store: &StoreStatus) -> Option<Problem> {
         // The room is negative on a disk that is beyond the limit for copies.
         let room_bytes = self.parts.store.copy_room_bytes()?;

@@ -1,7 +1,16 @@
 //! The jobs that disk threads run for requests, when a read or write of a key has to wait for the disk.
 //!
-//! A job that takes too long is refused by a watchdog task, while its thread may still be waiting for the disk. The
-//! caller is then told that nothing was written, so the following must not happen:
+//! | job | what it does | when it replies |
+//! |---|---|---|
+//! | `ReadJob` | reads a key, its digest or its hints | when the read ends |
+//! | `MergeJob` | merges an object that another write has made | when that is durable |
+//! | `UpdateJob` | applies a client's change, which makes a new version | when it is queued, and when it is durable |
+//! | `CallJob` | calls any other function on the store | when the function returns |
+//!
+//! In each of them, `F` is the type of the callback that takes the reply.
+//!
+//! Rarely, a job takes too long. A watchdog task then refuses it, while its thread may still be waiting for the disk.
+//! The caller is told that nothing was written, so the following must not happen:
 //!
 //! 1. A disk thread begins a write, and waits while the current object is read.
 //! 2. The watchdog refuses the job.
@@ -180,8 +189,10 @@ impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for Read
     }
 }
 
-/// A job that calls a function on the store. The function's last argument claims the right to write. It must be called
-/// before any write, and returns `false` if the job has been refused.
+/// A job that calls a function, `C`, on the store.
+///
+/// The function gets a closure as its last argument, with which it must claim the right to write before any write. The
+/// closure returns `false` if the job has been refused.
 pub(crate) struct CallJob<C, F> {
     key: Option<Key>,
     call: C,
@@ -226,8 +237,8 @@ where
 pub(crate) struct MergeJob<F> {
     key: Key,
     object: Bytes,
-    /// The digest of the row that the coordinator's write replaced. If this node's row has the same digest, the store
-    /// can merge without decoding its receipts.
+    /// The digest of the row that the coordinator's write replaced. This is only an optimisation: if this node's row
+    /// has the same digest, the store can merge without decoding the row's records of earlier requests.
     base: Option<u64>,
     durability: Durability,
     stored_for: StoredFor,
@@ -275,6 +286,7 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
 
     fn run(self: Arc<Self>, store: &Store) {
         // The store calls this just before it writes, and calls the returned callback when the write has ended.
+        // `concurrent` has the stored versions that the merged object does not replace, and is usually `None`.
         let claim = |concurrent| -> Option<WriteCallback> {
             if !self.reply.claim() {
                 return None;
@@ -291,6 +303,7 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
             StoredFor::ThisNode => {
                 store.merge_built_on(key, object, *base, *durability, self.planned, IoMode::Blocking, claim).map(|_| ())
             }
+            // A hint reports no concurrent versions, hence `None`.
             StoredFor::Hint(target) => store.hints().keep(target, key, object, *durability, || claim(None)),
         };
 
@@ -320,7 +333,15 @@ pub(crate) struct UpdateJob<F, D> {
     durable: Mutex<DurableReply<D>>,
 }
 
-/// The state of an [`UpdateJob`]'s second reply. It never precedes the first, even if the engine's writer is quicker.
+/// The state of an [`UpdateJob`]'s second reply, whose callback is `D`.
+///
+/// The disk thread sends the first reply, and the engine's writer reports the end of the write. Either can come first,
+/// but the second reply never precedes the first:
+///
+/// ```text
+/// Held --first reply--> Free  --write ends---> Taken
+/// Held --write ends---> Early --first reply--> Taken
+/// ```
 enum DurableReply<D> {
     /// The first reply has not been sent.
     Held(D),

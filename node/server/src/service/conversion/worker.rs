@@ -1,9 +1,14 @@
 //! The background task that decides which conversions this node runs. A *conversion* writes every key of a bucket anew,
 //! for another mode or N.
 //!
-//! The catalogue names one node as the *runner* of each conversion. Every node watches those entries, and starts a
-//! [`Runner`] for each that names it. A runner reports its progress to the catalogue every few seconds. If a
-//! conversion's entry stops changing, a voter takes over by naming itself as the runner.
+//! The catalogue has an entry for each conversion, a `Conversion`, which names one node as its *runner*. Every node
+//! watches those entries, and starts a [`Runner`] for each that names it. A runner reports its progress in the entry
+//! every few seconds, so an entry that stops changing means a silent runner. For example:
+//!
+//! 1. n1 runs the conversion of `orders`, and crashes.
+//! 2. The voters n2 and n3 know that n1 is down, and have seen the same entry for 2 s.
+//! 3. Each tries to name itself as the runner, on the condition that the entry is still the same. Only n2 succeeds.
+//! 4. n2 finds its name in the entry, and starts a `Runner`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +39,9 @@ const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Waits for the first conversion, and then starts the thread that does all the work.
 ///
 /// A conversion keeps a core busy. It has a thread of its own so that it delays neither gossip nor the clients of other
-/// buckets. `new_driver` is called on that thread, because a driver's connections belong to the thread that makes them.
-/// `worker` shows the health checks that this task is busy or has failed.
+/// buckets. `new_driver` makes the `Driver` that coordinates its reads and writes. It is called on that thread, because
+/// a driver's connections belong to the thread that makes them. `worker` is not a thread, but the handle that shows the
+/// health checks that this task is busy or has failed.
 pub(crate) async fn run(
     shared: Arc<SharedServices>,
     new_driver: impl Fn() -> Arc<Driver> + Clone + Send + 'static,
@@ -53,6 +59,7 @@ pub(crate) async fn run(
             async move { supervise(shared, new_driver(), worker).await }
         };
 
+        // `run` returns as soon as the thread has started. The loop repeats only if that fails.
         let Err(error) = Thread::with_sockets().and_then(|thread| thread.run("convert", work)) else { return };
 
         worker.failed("could not start the thread for conversions");
@@ -66,12 +73,13 @@ async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Wor
     let mut changes = shared.buckets.conversions();
     // The tasks of this node's runners, by the id of their conversion.
     let mut runners: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
-    // The state of each bucket's conversion, and when this node first saw that state.
+    // Each bucket's catalogue entry, and the instant at which this node first saw it in that state.
     let mut seen: BTreeMap<String, (Conversion, Now)> = BTreeMap::new();
 
     loop {
         let conversions = changes.borrow_and_update().clone();
         runners.retain(|_, runner| !runner.is_finished());
+        // Forget the entries that have changed, so that their silence is measured anew.
         seen.retain(|name, (conversion, _)| conversions.get(name) == Some(conversion));
 
         for (name, conversion) in &conversions {
@@ -84,9 +92,11 @@ async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Wor
             }
 
             let is_running = runners.contains_key(&conversion.id);
+            // A node that has no view of the topology yet starts its runner in a later pass.
             if !is_running && (driver.newest_view)().is_some() {
                 // The order is the operator's request. Only the node that received it has it, so after a takeover or a
-                // restart it is `None`.
+                // restart it is `None`. The runner then undoes a conversion that has not yet switched the bucket's
+                // properties, and completes one that has.
                 let order = shared.conversions.orders.lock().remove(&conversion.id);
                 let runner = Runner::new(shared.clone(), driver.clone(), name.clone(), conversion.id);
                 runners.insert(conversion.id, rondo_host::spawn(worker.work(runner.run(order))));
@@ -123,6 +133,7 @@ async fn take_over_if_silent(
         return;
     }
 
+    // This tells the simulator that its tests have covered this path.
     reached("conversions taken over");
     let bucket = name.to_owned();
     let defaults = shared.buckets.current_defaults();
