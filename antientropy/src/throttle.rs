@@ -6,6 +6,9 @@
 //! target. The target is a multiple of the *usual* p99, which is a moving average of what clients see without
 //! background work.
 //!
+//! Say the usual p99 is 4 ms, so that the target is 6 ms, and the pause is 10 ms. A window with a p99 of 9 ms raises
+//! the pause to 15 ms, and one with 3 ms lowers it to 5 ms. A window without clients halves it.
+//!
 //! Dynamo's admission controller uses the same kind of feedback (section 6.5 of the paper). The reasons for the details
 //! are in `docs/internals/ring.md#the-pace-of-a-move`.
 //!
@@ -20,8 +23,8 @@ use crate::AntiEntropyOptions;
 const REQUESTS_MIN: u64 = 20;
 /// Maximum pause between two pages. Eight full pages a second are 4 MiB/s.
 const PAUSE_MAX: Duration = Duration::from_millis(125);
-/// With this pause the work costs almost nothing. If requests are still slow, the cause lies elsewhere, such as more
-/// clients.
+/// From this pause on, the work is *crawling*, and costs almost nothing. If requests are still slow, the cause lies
+/// elsewhere, such as more clients.
 const PAUSE_LONG: Duration = Duration::from_millis(62);
 /// Minimum pause. A shorter one becomes zero.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -50,8 +53,9 @@ pub struct Throttle {
     copy_pause_max: Duration,
     /// The histogram's counts at the end of the previous window.
     counts: Vec<u64>,
-    /// The p99 that clients would have without background work.
+    /// The p99 that clients would have without background work. `None` until a window has been measured.
     usual: Option<Duration>,
+    /// Whether the last window had at least `REQUESTS_MIN` requests.
     has_clients: bool,
     /// The number of windows until the current transfer counts as ended; 0 if there is no transfer.
     transfer_windows: u8,
@@ -129,7 +133,7 @@ impl Throttle {
         self.pause
     }
 
-    /// How long to wait before a page from or to a node that asks for `peers_pause`.
+    /// How long to wait before a page from or to another node, whose own throttle asks for `peers_pause`.
     pub fn pause_with(&self, peers_pause: Duration) -> Duration {
         self.pause.max(peers_pause.min(PAUSE_MAX))
     }
@@ -154,7 +158,8 @@ impl Throttle {
         self.pause = self.pause.mul_f64(ratio_to_target).clamp(pause_min, PAUSE_MAX);
     }
 
-    /// The factor by which a window changes the usual p99. Latency that background work causes must not become usual.
+    /// The factor by which a window changes the usual p99. It is 1 for a window whose latency background work may have
+    /// caused: otherwise the target would rise with that latency, and the throttle would stop reacting.
     fn usual_factor(&self, p99: Duration, usual: Duration, is_above_target: bool) -> f64 {
         // A geometric moving average: a p99 of twice the usual one gives the factor 2^(1/8), which is about 1.09.
         let towards_p99 = ratio(p99, usual).powf(WEIGHT);

@@ -20,9 +20,18 @@
 //! This is not consensus. Nothing is stored, and an evaluator that does not reply is left out. Each node has one
 //! [`Evaluators`], which all its writes share. `put/evaluation.rs` has the steps of a single write.
 //!
-//! A write calls `take_ticket`, then `permission_for` after each of its reads, and finally `finish`. A node answers
-//! other nodes with `on_read` and `permits`. A node that is about to shut down calls `stop`, and then leaves new
-//! conditional writes to another replica, because other evaluators will soon be unable to ask it.
+//! Usually no other evaluator is known, and a write has permission at once. The calls in the example are:
+//!
+//! ```text
+//! where         method           what happens
+//! B             take_ticket      Bob's write begins
+//! a replica     on_read          B reads the key, and the reply names A
+//! B             on_named         B notes A
+//! B             permission_for   returns AskFirst, so B asks A
+//! A             permits          returns false until Ann's write has finished
+//! B             permission_for   returns Granted, after B has read the key again
+//! B             finish           Bob's write has reached a majority
+//! ```
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +60,7 @@ pub struct Ticket(pub u64);
 pub struct Evaluator {
     /// The node.
     pub node: NodeId,
-    /// The time since that read.
+    /// How long ago that read was.
     pub idle: Duration,
 }
 
@@ -75,7 +84,7 @@ pub struct Evaluation {
     /// The nodes that the write has asked since its last call of `permission_for`. Each has given permission or has
     /// failed to reply, and the write has then read the key again.
     pub asked: NodeList,
-    /// Whether the write can still be left to another replica.
+    /// Whether the write can still be left to another replica. This matters only if this node is about to stop.
     pub can_hand_over: bool,
 }
 
@@ -109,7 +118,7 @@ pub struct Evaluators {
 /// A conditional write that this node coordinates.
 #[derive(Debug, Default)]
 struct OwnWrite {
-    /// The evaluators that need not be asked again.
+    /// The evaluators that need not be asked again: the `Evaluation::asked` of all its calls of `permission_for`.
     asked: NodeList,
     /// Whether the write has permission to evaluate its condition.
     is_granted: bool,
@@ -139,7 +148,8 @@ impl Evaluators {
         self.highest_ticket
     }
 
-    /// Decides whether a write of this node may evaluate its condition now.
+    /// Decides whether a write of this node may evaluate its condition now: it may once it has asked every other recent
+    /// evaluator of the key. From then until `finish`, `permits` refuses the other evaluators.
     pub fn permission_for(&mut self, ticket: Ticket, evaluation: &Evaluation, now: Now) -> EvaluationPermission {
         let Evaluation { this, token, .. } = *evaluation;
 
@@ -190,7 +200,8 @@ impl Evaluators {
         self.own_writes.remove(&(token, ticket));
     }
 
-    /// Leaves all further conditional writes to the other replicas.
+    /// Leaves all further conditional writes to the other replicas. A node calls this before it shuts down, because
+    /// other evaluators will soon be unable to ask it.
     pub fn stop(&mut self) {
         self.is_stopping = true;
         if mutant("evaluates while it stops") {
@@ -209,7 +220,7 @@ impl Evaluators {
     }
 }
 
-/// When each evaluator has last read each key.
+/// When each evaluator has last read each key. A `Now` is an instant on this node's monotonic clock.
 ///
 /// There is one map for the current period and one for the previous period. When a period ends, the older map is
 /// dropped as a whole, so that no entry has to be expired individually.

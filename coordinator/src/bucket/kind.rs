@@ -3,8 +3,9 @@
 //! A bucket's *kind* follows from its properties `mode` and `conflict`. A *conversion* (`rondo bucket convert`) changes
 //! the kind of a bucket that holds data, by rewriting all its keys. This file computes the properties that result.
 //!
-//! Each `Property` is a row of the table in `properties.rs`, which says which kinds have it, and whether a conversion
-//! `Chooses` it (the operator can set it) or `Keeps` it. `fields` is always the JSON object that the client has sent.
+//! A `Bucket` is the properties of a bucket, and a `Property` describes one of them: which kinds have it, and what a
+//! conversion does with it. A conversion `Chooses` `mode`, `conflict` and `n`, which the operator can set, and `Keeps`
+//! the others. `fields` is always the JSON object that the client has sent, such as `{"conflict":"lww"}`.
 
 use rondo_storage::versions::Conflict;
 use serde_json::{Map, Value};
@@ -39,7 +40,7 @@ impl Bucket {
     /// Returns the properties after a conversion that sets these fields. Every other property keeps its value if the
     /// new kind has it, and the internal state stays too.
     ///
-    /// This differs from [`changed`](Self::changed) in three ways:
+    /// [`changed`](Self::changed) applies an ordinary change of properties. A conversion differs from it in three ways:
     ///
     /// - Only `mode`, `conflict` and `n` can be set.
     /// - The N of a linearizable bucket can change.
@@ -50,11 +51,11 @@ impl Bucket {
             return Err(errors);
         }
 
-        // All keys are written anew, so the N of the old registers does not bind the new ones. Starting from an
-        // eventual bucket makes `changed` allow a new N.
+        // `changed` refuses a new N for a linearizable bucket. A conversion writes all keys anew and can allow it, so
+        // it starts from an eventual copy of the properties.
         let as_eventual = Self { mode: Mode::Eventual, ..self.clone() };
 
-        // A linearizable bucket becomes linearizable again, unless the conversion sets `mode` or `conflict`.
+        // The copy is made linearizable again if the bucket was, unless the conversion sets `mode` or `conflict`.
         let mut fields = fields.clone();
         if self.is_linearizable() && !fields.contains_key("conflict") {
             fields.entry("mode").or_insert_with(|| "linearizable".into());
@@ -62,7 +63,8 @@ impl Bucket {
 
         let mut converted = as_eventual.changed(&fields);
 
-        // The new N may be too low for the bucket's R or W, which a conversion cannot set.
+        // An error can be about a property that the client has not sent: the new N may be too low for the bucket's R or
+        // W. A conversion cannot set those, so the message says how to.
         if let Err(errors) = &mut converted {
             for error in errors.iter_mut().filter(|error| !fields.contains_key(&error.field)) {
                 error.allowed.push_str("; change it first, with `rondo bucket set`");
@@ -73,12 +75,14 @@ impl Bucket {
 
     /// The properties that this bucket has set, and that it loses when it is [converted](Self::converted) to `after`.
     pub fn lost_by_conversion(&self, after: &Self) -> Vec<&'static str> {
+        // A kept property differs afterwards only if the new kind lacks it, so that it was reset to its default.
         let normally_kept = Property::ALL.iter().filter(|property| property.conversion() == Conversion::Keeps);
         let lost = normally_kept.filter(|property| property.differs(self, after));
         lost.map(Property::name).collect()
     }
 
-    /// Returns an error for each of the fields that only other kinds of bucket have. `self` already has their values.
+    /// Returns an error for each of the fields that only other kinds of bucket have. `self` is the result of applying
+    /// `fields`, so its kind is the new one.
     pub(super) fn refuse_other_kinds(&self, fields: &Map<String, Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let foreign_properties = Property::ALL.iter().filter(|property| !property.applies_to(self.kind()));
@@ -94,8 +98,8 @@ impl Bucket {
                 continue;
             }
 
-            // An eventual bucket accepts the default value, so that a client can read a linearizable bucket's JSON and
-            // send it back with another mode.
+            // An eventual bucket refuses only a value other than the default. So a client can read a linearizable
+            // bucket's JSON, and send it back with another mode.
             if property.differs(self, &Self::default()) {
                 errors.push(FieldError::new(name, value, format!("{name} only in linearizable buckets")));
             }

@@ -4,8 +4,19 @@
 //! partitions into *sections* with the same replicas, and keeps one quorum for each section. A node that is asked for a
 //! section votes on all keys in it.
 //!
-//! The cover only keeps track of who was asked and who has failed. The listing opens a stream of pages for each node
-//! that the cover selects.
+//! Say R=2, partitions 0 and 2 are on A, B and C, and partitions 1 and 3 on B, C and D. That makes two sections. If the
+//! nodes are nearest in that order, A and B are asked for the first, and B and C for the second.
+//!
+//! The cover only keeps track of who was asked and who has failed. Four methods select nodes, and record them as asked.
+//! The listing then opens a stream of pages for each.
+//!
+//! ```text
+//! method           when                              selects
+//! ask_as_needed    too few replicas are asked        replicas, up to R
+//! ask_one_more     a replica is slow                 one replica beyond R
+//! replace_failed   too few replicas are left for R   fallbacks
+//! replace_silent   all awaited nodes are late        one more replica, or else fallbacks
+//! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +49,7 @@ struct Section {
     quorum: Quorum,
     /// The nodes that have failed, or whose data in these partitions is not trusted.
     failed: SmallVec<NodeId, 2>,
+    /// The fallbacks that can still be asked, and the replica that each asked one replaces. A strict quorum has none.
     fallbacks: Fallbacks,
 }
 
@@ -65,6 +77,7 @@ impl Section {
         self.replicas.iter().any(|replica| self.quorum.counts(*replica) && !self.failed.contains(replica))
     }
 
+    /// Whether R cannot be reached even if every node that has not failed votes, or only fallbacks are left.
     fn has_lost_quorum(&self) -> bool {
         if self.partitions.is_empty() {
             return false;
@@ -79,6 +92,7 @@ impl Section {
             return None;
         }
 
+        // Unlike the list `failed`, `has_failed` is false once a fallback stands in for the replica.
         let needs_fallback = |replica: &NodeId| self.quorum.has_failed(*replica) && self.quorum.counts(*replica);
         let replica = self.replicas.iter().copied().find(needs_fallback)?;
         self.fallbacks.assign(replica, &mut self.quorum)
@@ -111,7 +125,8 @@ impl PartitionCover {
     /// Takes all replicas from one view, so that a listing never mixes two layouts.
     pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
         let partition_count = view.partitions();
-        // `n.before` and `n.after` differ only while the bucket's N is being changed.
+        // `request.n` is the N with which the bucket was created, and `n` is the present one. `n.before` and `n.after`
+        // differ only while the bucket's N is being changed.
         let n = view.replication(&request.bucket, request.n);
 
         // Fallbacks count only in the listing of a group of keys.
@@ -121,6 +136,7 @@ impl PartitionCover {
         let mut sections: Vec<Section> = Vec::new();
         // These are all partitions, or only the group's partition if the listing is within a group of keys.
         for partition in PartitionSet::of_group(partition_count, request.group()).iter() {
+            // All tokens of a partition have the same replicas, so its first stands for it.
             let (token, _) = partition_count.tokens(partition);
             let id = *by_replicas.entry(view.replicas(token, n)).or_insert(sections.len());
 
@@ -245,7 +261,7 @@ impl PartitionCover {
         selected
     }
 
-    /// Whether the node was asked for its hints.
+    /// Whether the node was asked as a fallback in any section. A fallback lists its hints.
     pub(super) fn is_fallback(&self, node: NodeId) -> bool {
         self.sections.iter().any(|section| section.fallbacks.replaced_replica(node).is_some())
     }

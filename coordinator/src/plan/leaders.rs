@@ -4,17 +4,28 @@
 //! A replica's [`VoterFitness`] is *prompt* (it keeps up), *slow* (it may still vote in time) or *unable* (it is down,
 //! or cannot store a write). Normally the first replica in the preference list is chosen. If it is not prompt, requests
 //! *pass over* it and go to its *successor*, the next replica. But a node is never passed over if its successor would
-//! need its vote. [`Plan::needs`] is that rule. It prevents this race among three replicas:
+//! need its vote. With the preference list A, B, C:
+//!
+//! ```text
+//! A        B        C        first choice
+//! prompt   any      any      A
+//! slow     prompt   prompt   B, because B and C are a majority
+//! slow     prompt   unable   A, because B would need its vote
+//! ```
+//!
+//! [`Plan::needs`] is the rule for the last row. It prevents this race:
 //!
 //! 1. C is dead. A leads, and its disk is slow.
-//! 2. B finds A late, and takes over. It needs the promise of A, so it is no quicker than A.
-//! 3. A gets its next request and takes the lead back. That outvotes the write of B, which begins again.
+//! 2. B finds A late, and takes over. It needs the vote of A, so it is no quicker than A.
+//! 3. A gets its next request and takes the lead back. That *outvotes* B: its write is rejected, and begins again.
 //!
 //! All nodes should choose the same replica. Every peer notices for itself that a replica has stalled. But only the
 //! replica knows that its disk is full or slow. So it *steps down*: it declines requests from its peers, which then
 //! arrive at the same successor as its own clients do.
 //!
-//! The functions here that take a `view` can be given a newer one than the plan was made from.
+//! A `Plan` has the replicas and the quorum of one request, and `this` is the node that runs it. The `read_set` is the
+//! key's replicas, each with its `rank` in the preference list. The `write_set` adds the other side of a move. A
+//! function that takes a `view` of the cluster can be given a newer one than the plan was made from (`scope.view`).
 
 use std::time::Duration;
 
@@ -37,7 +48,7 @@ pub(crate) enum VotesToLead {
     Majority,
     /// W of the request.
     Requested,
-    /// Votes from any nodes, because fallbacks count.
+    /// Votes from any nodes, because fallbacks count. No particular replica is then needed.
     Sloppy,
 }
 
@@ -60,8 +71,8 @@ impl Plan {
             return false;
         }
 
-        // Otherwise the node is needed, provided that a quorum is possible with its vote. If none is, waiting for the
-        // node would only delay the failure.
+        // Otherwise the node is needed, provided that it makes a quorum with those that `can_vote`: the prompt and the
+        // slow ones. If it does not, waiting for the node would only delay the failure.
         quorum.is_met_by(|other| other == node || VoterFitness::of(other, view).can_vote())
     }
 
@@ -71,10 +82,13 @@ impl Plan {
     }
 
     /// The replicas that may lead a register or evaluate a condition, in the order in which they are asked.
+    ///
+    /// This is the preference list without the replicas that are down, and with the *avoided* ones moved to its end.
     pub(crate) fn leaders(&self) -> NodeList {
         let view = &self.scope.view;
         let avoided: NodeList =
             self.read_set.iter().map(|replica| replica.node).filter(|&node| self.avoids_as_leader(node)).collect();
+        // A replica is avoided only if `needs` has found that a majority does not depend on it.
         assert!(self.can_spare(&avoided), "C22: the replicas that are not passed over have a majority, if any have");
 
         let mut replicas = self.read_set.clone();
@@ -89,18 +103,20 @@ impl Plan {
         replicas.iter().map(|replica| replica.node).collect()
     }
 
-    /// Whether the replica goes to the end of the order of leaders.
+    /// Whether the replica is avoided: another node if it is passed over, and this node if it steps down.
     fn avoids_as_leader(&self, node: NodeId) -> bool {
         let view = &self.scope.view;
         if node == self.this { self.steps_down(view) } else { self.passes_over(node, VotesToLead::Majority, view) }
     }
 
-    /// The order of the [leaders](Self::leaders) after a replica has declined to lead. That replica cannot write, so it
-    /// must not count as a substitute for a slow replica:
+    /// The order of the [leaders](Self::leaders) after the replica `declined` has stepped down.
+    ///
+    /// This node's view may still show that replica as prompt. But it cannot write, so it must not count as a
+    /// substitute for a slow replica. This node is C in the example:
     ///
     /// 1. The disk of A hangs, and the disk of B is slow. B does not step down, because a majority needs its vote.
     /// 2. C has not noticed yet that A stores nothing, so it would pass over B.
-    /// 3. A declines. If C took the lead now, B and C would outvote each other.
+    /// 3. A declines. If C took the lead now, B and C would keep taking it from each other. So C asks B.
     pub(crate) fn leaders_after_decline(&self, declined: NodeId) -> NodeList {
         let view = &self.scope.view;
         let majority = self.quorum_of(VotesToLead::Majority);
@@ -111,7 +127,7 @@ impl Plan {
             return leaders;
         }
 
-        // The slow replicas are needed, so they keep their places in the preference list.
+        // The slow replicas are needed, so they get their places in the preference list back. `false` sorts first.
         leaders.sort_by_key(|&node| {
             let cannot_vote = !VoterFitness::of(node, view).can_vote();
 
@@ -144,6 +160,8 @@ impl Plan {
 
     /// Whether this node declines to lead registers and evaluate conditions, in favour of a later replica in the
     /// preference list.
+    ///
+    /// It does so if requests would pass over it, with the two exceptions below.
     pub(crate) fn steps_down(&self, view: &View) -> bool {
         if mutant("leads with a sick disk") {
             return false;
@@ -159,6 +177,7 @@ impl Plan {
         }
 
         // A node steps down only for a fitter replica later in the list. If all declined, no request could succeed.
+        // `counts` leaves out the replicas in other sites if the quorum is local.
         let Some(own_rank) = self.rank_of(self.this) else { return false };
         let own_fitness = VoterFitness::of(self.this, view);
         self.read_set
@@ -196,8 +215,8 @@ impl Plan {
         Duration::ZERO
     }
 
-    /// Returns an empty tally for these votes. For a write with a local quorum, a majority is that of the client's
-    /// site.
+    /// Returns the quorum that `votes` stands for, with no votes cast, so that `is_met_by` can test a set of replicas.
+    /// For a write with a local quorum, a majority is that of the client's site.
     fn quorum_of(&self, votes: VotesToLead) -> Quorum {
         let purpose = match (votes, self.scope.purpose) {
             (VotesToLead::Requested | VotesToLead::Sloppy, requested) => requested,

@@ -5,6 +5,15 @@
 //! (G4), and clears the accusations. Accusations against the same stamp add up. So two tables that have received the
 //! same updates are equal, whatever the order (G7).
 //!
+//! A stamp is an incarnation, raised at each start, and a counter (`heartbeat`) that only the member itself raises. For
+//! example:
+//!
+//! 1. n3 has the stamp (1, 5). n1 and n2 cannot reach it, and accuse it at that stamp.
+//! 2. n3 hears of this, and refutes it by sending its record with the stamp (1, 6). That clears the accusers.
+//! 3. An accusation at (1, 5) arrives late, and is ignored.
+//!
+//! This file only stores that a member is down. Its callers decide that.
+//!
 //! The table also maintains a *summary*: its rows are spread over hash buckets, and each bucket has a hash of its rows.
 //! Two nodes compare their summaries to find the updates that one of them has missed.
 
@@ -53,7 +62,7 @@ pub(crate) enum UpdateEffect {
     Unchanged,
     /// The update is about a record that is not in the table. The caller must ask for it.
     MissingRecord,
-    /// The update added a member.
+    /// The update added a member to this table.
     Joined,
     /// The update brought a newer record, which clears the member of accusations.
     Renewed,
@@ -220,7 +229,7 @@ impl Members {
             let Some(record) = record else { return UpdateEffect::MissingRecord };
 
             if let Some(held) = self.others.get(&node) {
-                // A member that was down stays down while it is still starting.
+                // A member that was down stays down until its record says that it has begun to serve requests.
                 let is_still_down = held.down && !record.serves();
                 self.put(Member { down: is_still_down, ..Member::new(*record) });
                 effect = UpdateEffect::Renewed;
@@ -233,6 +242,7 @@ impl Members {
         }
 
         let mut has_new_accusations = self.accuse(node, &accusers);
+        // The sender's claim that the member is down counts only if the update itself names enough accusers.
         if down && accusers.len() >= ACCUSERS_MIN {
             has_new_accusations |= self.mark_down(node);
         }
@@ -304,7 +314,8 @@ impl Members {
         true
     }
 
-    /// The update to pass on about a member: the accusations against it if there are any, and otherwise its record.
+    /// The update to pass on about a member. It has the accusations without the record if the member is accused or
+    /// down, and otherwise the record.
     pub(crate) fn update_about(&self, node: NodeId) -> Option<Update> {
         if node == self.this.id {
             return Some(Update::of(self.this.clone()));

@@ -10,7 +10,8 @@
 //! 3. When the read ends, the job sees that it was refused, and writes nothing. (Once its write has begun, a job can no
 //!    longer be refused.)
 //!
-//! While all threads are blocked like this, further jobs are refused at once.
+//! While all threads are blocked like this, further jobs are refused at once. The *workers* are the threads of the
+//! async runtime. The threads here form a pool, which starts with one thread and grows as needed.
 //!
 //! Two separate limits deal with the rare keys that have much data:
 //!
@@ -37,12 +38,13 @@ use crate::time::Clock;
 use job::Job;
 pub(crate) use job::{CallJob, MergeJob, ReadJob, UpdateJob};
 
-/// Maximum number of threads, and so of reads that can wait at once. At 1 ms each, that is 32,000 reads a second.
+/// Size of the ordinary pool, and so how many reads can wait at once. At 1 ms each, that is 32,000 reads a second.
 const THREADS: usize = 32;
 /// Number of threads for writes of bulky keys. They need the CPU and memory rather than the disk.
 const BULKY_THREADS: usize = 4;
-/// A job needs several times the size of its row in memory, so only a few jobs at a time may load a larger row.
+/// A row above this size is *large*.
 const LARGE_ROW_BYTES: usize = 256 << 10;
+/// A job needs several times the size of its row in memory, so only this many jobs of a pool load large rows at once.
 const LARGE_ROWS_AT_ONCE: usize = 4;
 /// Maximum number of queued jobs. Further ones are refused at once.
 const WAITING_MAX: usize = 1_024;
@@ -68,7 +70,7 @@ struct JobQueue {
     sleeping: Vec<usize>,
     /// Whether a thread has been taken from `sleeping` and woken, but has not looked at the queue yet.
     is_waking: bool,
-    /// Threads that were started after the first.
+    /// The number of threads that were started after the first, which is also the index of the newest.
     further_threads: usize,
     closed: bool,
 }
@@ -109,7 +111,8 @@ struct ThreadPool {
     queue: Mutex<JobQueue>,
     /// The condition variable on which each thread waits for a job.
     arrivals: Box<[Condvar]>,
-    /// The current job of each thread. Where both are locked, `queue` comes first.
+    /// The current job of each thread that the pool may have. A refused job stays here until its thread returns from
+    /// it. Where both are locked, `queue` comes first.
     running: Box<[Mutex<Option<QueuedJob>>]>,
     /// The number of running jobs that have a large row.
     large_rows: Mutex<usize>,
@@ -200,12 +203,12 @@ impl Disk {
         }
     }
 
-    /// Jobs submitted since the start.
+    /// Jobs submitted to the ordinary pool since the start. Writes of bulky keys are not counted.
     pub(crate) fn jobs_total(&self) -> u64 {
         self.pool.jobs_total.load(Ordering::Relaxed)
     }
 
-    /// Jobs that were refused.
+    /// Jobs that the ordinary pool has refused.
     pub(crate) fn refused_total(&self) -> u64 {
         self.pool.refused_total.load(Ordering::Relaxed)
     }
@@ -213,6 +216,7 @@ impl Disk {
     /// Starts the watchdog task, unless it is running.
     fn ensure_watchdog(&self) {
         let has_watchdog = &self.pool.has_watchdog;
+        // The flag is usually set. Loading it first avoids a write to it for each job.
         if has_watchdog.load(Ordering::SeqCst) || has_watchdog.swap(true, Ordering::SeqCst) {
             return;
         }
@@ -440,7 +444,8 @@ impl ThreadPool {
             return false;
         }
 
-        // Reads of bulky keys run in the ordinary pool, but get the longer time limit too.
+        // The pool's time limit is over. But a read of a bulky key, which runs in the ordinary pool, is late only after
+        // the longer limit.
         now >= *since + BULKY_PATIENCE || !self.is_bulky(&**job)
     }
 

@@ -9,8 +9,14 @@
 //! So a write that changes a key's entries logs the old ones here, as a [`Departure`]. Each page of a query then also
 //! names the keys that have left its part of the index since the query began (`list/departed.rs`).
 //!
-//! The log is in memory, and limited in size. It does not depend on any query, so another replica can take over in the
-//! middle of one.
+//! A write calls `queue` before it enters the storage engine's queue, and `finish` when it has left it. A query calls
+//! `visit` for each page. The logs do not depend on any query, so another replica can take over in the middle of one.
+//!
+//! The logs are in memory and limited in size, so a query has to check how far back they go. They lack the departures:
+//!
+//! - from before the store was opened (`started_at`);
+//! - from before the index was built, or that were dropped to make room (`complete_since`);
+//! - of a row from before it was copied here from another replica (`copied_at`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -71,9 +77,9 @@ struct DepartureLogs {
 /// The departures of one index.
 #[derive(Default)]
 struct Log {
-    /// The oldest comes first. Each has a time at which readers could already see its write.
+    /// The oldest comes first. Each has the time of its `finish`, when readers could already see its write.
     departures: VecDeque<(Duration, Arc<Departure>)>,
-    /// The number of departures that were dropped from the front.
+    /// How many departures were dropped from the front. The departure at offset `i` has the *number* `dropped + i`.
     dropped: usize,
     bytes: usize,
     /// The log has every departure after this time.
@@ -121,7 +127,7 @@ impl Departures {
         self.state.lock().copied_at.insert(partition, now);
     }
 
-    /// When a row of one of these partitions was last copied.
+    /// When a row of one of these partitions was last copied from another replica. Zero if none was.
     pub(in crate::store) fn last_copy(&self, partitions: impl Iterator<Item = PartitionId>) -> Duration {
         let state = self.state.lock();
         partitions.filter_map(|partition| state.copied_at.get(&partition).copied()).max().unwrap_or_default()
@@ -142,7 +148,8 @@ impl Departures {
     }
 
     /// Visits the departures of an index from the time `since` on, including those of queued writes. Returns the time
-    /// after which the log was complete. If that is later than `since`, the caller may have missed departures.
+    /// after which the log was complete. If that is later than `since`, the caller may have missed departures. Copied
+    /// rows are not considered here: the caller checks `last_copy` too.
     pub(in crate::store) fn visit(&self, index: &[u8], since: Duration, mut visit: impl FnMut(&Departure)) -> Duration {
         // The queue and the log are read under one lock. Otherwise a write could finish in between, and be in neither.
         let state = self.state.lock();

@@ -41,7 +41,9 @@ pub(super) async fn count(
     }
 
     let mut keys_by_bucket = BTreeMap::new();
+    // How many more keys may be held in memory.
     let mut capacity = KEYS_MAX;
+    // `holds_keys` is about the bucket in the cluster: an empty one has nothing to list.
     for bucket in plan.included_buckets().filter(|bucket| bucket.holds_keys) {
         let Policy::Undo(undo) = &bucket.policy else { continue };
 
@@ -76,7 +78,7 @@ pub(super) async fn count(
     Ok(keys_by_bucket.values().map(|keys| keys.len() as u64).sum())
 }
 
-/// Reads unsaved keys, and prints them with their values.
+/// Reads unsaved keys from the cluster, and prints them with their values.
 async fn print_keys(
     args: &RestoreArgs,
     bucket: &BucketPlan,
@@ -84,11 +86,13 @@ async fn print_keys(
     nodes: &BulkClient<'_>,
 ) -> Result<(), Failure> {
     for key in keys {
+        // `r_before` is the R for reads before the restore writes anything: a majority, or `None` if the bucket is
+        // linearizable.
         let read = CurrentKey::read(nodes, &bucket.name, key, bucket.properties.r_before()).await?;
         let current = read.map_err(Failure::Failed)?;
 
-        // An operator may use the printed ETags to delete these keys. So a key is printed only if no client has written
-        // it again since the listing.
+        // An operator may use the printed ETags to delete these keys. So a key is printed only if its last write is
+        // still in the window: a client may have written it again since the listing.
         if bucket.policy.was_written_in_window(&current) {
             diff::print_unsaved(args.target.output, &bucket.name, key, &current)?;
         }
@@ -97,7 +101,7 @@ async fn print_keys(
     Ok(())
 }
 
-/// Lists a bucket, and returns up to `keys_max` of the keys whose last write lies in the window.
+/// Lists a bucket, and returns up to `keys_max` of the keys whose last write lies in the window (µs since 1970).
 async fn keys_written_in(
     window: &RangeInclusive<u64>,
     bucket: &BucketPlan,

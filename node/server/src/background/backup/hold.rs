@@ -8,6 +8,9 @@
 //!
 //! A *snapshot* is the state of all linearizable buckets at a moment when no transaction is half done. The backup
 //! copies those buckets from it, so transactions can continue meanwhile.
+//!
+//! A transaction that writes passes both: first `admit_transaction`, and then, once it is its turn on its keys,
+//! `wait_for_snapshot`. Usually there is neither a hold nor a pause, and it does not wait at all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,14 +29,14 @@ use crate::time::Clock;
 
 /// Maximum number of holds. A further one is ignored, as the existing holds already make transactions wait.
 const HOLDS_MAX: usize = 16;
-/// Maximum number of transactions that wait. They count among the requests in flight, and must leave room for the
-/// others.
+/// Maximum number of transactions that wait for a hold. They count among the requests in flight, and must leave room
+/// for the others.
 const WAITING_MAX: usize = 512;
 /// How often a waiting transaction checks whether it may begin.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A pause ends after this time, even if its backup has failed. This is long enough for regions that are 150 ms apart.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(1_500);
-/// How long the first transaction after a start waits for the holds of the other members.
+/// How long the first transaction after this node's start waits for the other members to report their holds.
 const LEARNING_LIMIT: Duration = Duration::from_millis(250);
 
 /// The holds on this node, and the transactions that it has let through.
@@ -46,11 +49,11 @@ pub(super) struct TransactionHolds {
 
 #[derive(Default)]
 struct HoldState {
-    /// When each hold lapses, by its id.
+    /// When each hold lapses, by its id. A `Now` is an instant on this node's monotonic clock.
     until: BTreeMap<u64, Now>,
     /// The number of transactions that wait for the holds to end.
     waiting: usize,
-    /// The number of transactions that were admitted, and have not ended yet.
+    /// The number of transactions that have passed the holds, and have not ended yet. A pause may still delay them.
     running: usize,
     pause: Option<Pause>,
 }
@@ -127,7 +130,7 @@ impl TransactionHolds {
         holds
     }
 
-    /// Begins the pause for a snapshot.
+    /// Begins the pause for a snapshot. Does nothing if `may_pause` forbids it.
     pub(super) fn pause(&self, id: u64) {
         let mut state = self.state.lock();
         let now = self.clock.now();
@@ -136,7 +139,7 @@ impl TransactionHolds {
         }
     }
 
-    /// Ends the pause for a snapshot.
+    /// Ends the pause for a snapshot. Its record stays, for `may_pause`.
     pub(super) fn resume(&self, id: u64) {
         let mut state = self.state.lock();
         if let Some(pause) = &mut state.pause
@@ -146,7 +149,8 @@ impl TransactionHolds {
         }
     }
 
-    /// Begins, renews or ends a hold, as requested. Returns whether a transaction is still running.
+    /// Begins, renews or ends a hold, as requested. Returns whether an admitted transaction is still running, and so
+    /// may be half done.
     pub(super) fn change(&self, hold: Hold) -> bool {
         match hold {
             Hold::Unchanged => {}
@@ -231,8 +235,7 @@ impl Backups {
     /// Returns `None` if a backup holds it back until its deadline, or if too many transactions are waiting.
     pub async fn admit_transaction(self: &Arc<Self>, deadline: Now) -> Option<CountedTransaction> {
         // A node that has just started does not hear of a hold before its next renewal. So the first transaction asks
-        // the other members.
-        // The requests run on the `control` thread, which owns the connections to other nodes.
+        // the other members, on the `control` thread, which owns the connections to other nodes.
         let learning = || async { drop(self.control.spawn(rondo_host::task(self.clone().learn_holds())).await) };
         self.holds.learnt.get_or_init(learning).await;
 

@@ -6,7 +6,12 @@
 //!
 //! A transaction gets all its keys at once. If it held some while it waited for others, long chains would wait for one
 //! slow transaction. While it waits, a later transaction may *overtake* it on a key that is free. After that has
-//! happened once, no later transaction may, so it cannot starve.
+//! happened once, no later transaction may, so it cannot starve. For example:
+//!
+//! 1. T1 holds the key `a`. T2 needs `a` and `b`, and waits.
+//! 2. T3 needs only `b`, which is free, so it overtakes T2.
+//! 3. T3 finishes, and T4 needs `b`. It waits although `b` is free, because T2 was overtaken already.
+//! 4. T1 finishes. T2 gets both keys, and T4 follows it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +43,8 @@ struct KeyQueue {
     waiting: BTreeSet<Ticket>,
 }
 
-/// One transaction in the queues.
+/// One transaction in the queues. The entry exists until the transaction's `QueuePositions` is dropped, which is what
+/// "a member stays until its place is dropped" means below.
 struct QueueEntry {
     /// The keys that it holds or waits for.
     keys: Vec<Key>,
@@ -55,6 +61,8 @@ pub(super) struct QueuePositions {
 
 impl QueuePositions {
     /// Leaves the queues of all keys but this one. With `None`, leaves all queues.
+    ///
+    /// A transaction that has been decided keeps its turn only on the key that it unlocks last.
     pub(super) fn keep_only(&mut self, key: Option<&Key>) {
         self.queues.0.lock().leave(self.ticket, key);
     }
