@@ -5,6 +5,9 @@
 //! after its last row. A row key begins with its token, so rows are in the order of the leaves. This has nothing to do
 //! with the listings that clients request.
 //!
+//! For example, if a listing held only three rows, the rows `a` to `e` would take two. The first has `a`, `b` and `c`,
+//! and its `upto` is `c`. The second is requested with `after` = `c`, has `d` and `e`, and no `upto`.
+//!
 //! A `LeafSpan` is a run of adjacent leaves, and a `ReplicaPair` is this node's store and view together with the other
 //! node of the round.
 
@@ -21,17 +24,19 @@ use crate::request::{LeafSpan, ROWS_MAX, VALUES_BYTES_MAX};
 pub(crate) struct Listing {
     /// Row key, and digest of the object.
     pub(crate) rows: Vec<(Bytes, u64)>,
-    /// The last row that the listing covers; `None` if it is complete.
+    /// The last row, if the listing was cut off at its limit. `None` if it covers all that was requested.
     pub(crate) upto: Option<Bytes>,
     /// How complete this node's data is, in the worst of the listed partitions.
     ///
     /// From best to worst: `Complete` (no write was lost), `Recovered` (writes may be lost, but all that is left on the
-    /// disk has been read) or `Recovering` (some of it is not read yet).
+    /// disk has been read) or `Recovering` (some of it is not read yet). The values compare in this order, so `max`
+    /// gives the worse one.
     pub(crate) sync_status: PartitionSyncStatus,
 }
 
-/// Lists the rows in the spans, after `after` and up to `upto`. A row that cannot be read is left out. The other node
-/// then sends its own object, which replaces the row.
+/// Lists the rows in the spans whose keys are above `after` and at most `upto`. `None` sets no bound.
+///
+/// A row that cannot be read is left out. The other node then sends its own object, which replaces the row.
 pub(crate) fn list(
     pair: &ReplicaPair<'_>,
     spans: &[LeafSpan],
@@ -54,6 +59,7 @@ pub(crate) fn list(
             break;
         }
 
+        // `after` matters only in the span that contains it. Later spans are read from their beginning.
         let after_in_span = after.filter(|after| token_of(after) >= first_token);
         let is_full = listing.add(pair, (first_token, last_token), after_in_span, upto)?;
         if is_full {
@@ -71,7 +77,7 @@ pub(crate) fn list(
 }
 
 impl Listing {
-    /// Adds the rows in a range of tokens. Returns whether the listing is full.
+    /// Adds the rows in a range of tokens. Returns true if the listing is full, and false if this range has ended.
     fn add(
         &mut self,
         pair: &ReplicaPair<'_>,
@@ -92,8 +98,9 @@ impl Listing {
                 Err(error) => return Err(error),
             };
 
-            // The rows that the scan skipped must not look deleted (A10), so the listing is marked as incomplete. They
-            // never become readable, so `Recovered` tells a refill not to wait for them.
+            // Rare: the scan has skipped damaged rows. If the status stayed `Complete`, the peer could conclude that
+            // they were deleted and reaped, and remove its own copies (A10). They never become readable, so the status
+            // is `Recovered`, which tells a refill not to wait for them.
             if page.damaged > 0 {
                 self.sync_status = self.sync_status.max(PartitionSyncStatus::Recovered);
             }
@@ -106,6 +113,7 @@ impl Listing {
                     self.upto = self.rows.last().map(|(row, _)| row.clone());
                     return Ok(true);
                 }
+                // Buckets differ in N, so a partition can have rows that only one of the two nodes replicates.
                 if is_about_to_be_reaped(pair, &row, &envelope) || !pair.shares_row(&row) {
                     continue;
                 }
@@ -129,6 +137,7 @@ impl Listing {
 fn is_about_to_be_reaped(pair: &ReplicaPair<'_>, row: &[u8], envelope: &Bytes) -> bool {
     let partition = pair.view.partition_of(token_of(row));
     let stable = pair.store.stability().context(partition);
+    // A shortcut: if no write is known to have reached every replica, nothing can be reaped.
     if stable.seen.is_empty() {
         return false;
     }

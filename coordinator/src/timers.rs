@@ -4,10 +4,19 @@
 //! the request's *reach*: the round-trip time to the farthest replica that the request needs. Within a data centre the
 //! reach counts as zero, so the settings apply unchanged.
 //!
-//! The *failover delay* is a shorter wait that comes from measured response times. It applies to a node that has
-//! stalled while others respond.
+//! For example, a replica here and two that are 40 ms away give R = 1 a reach of zero, and R = 2 a reach of 40 ms. With
+//! the default settings, the timeouts are then:
 //!
-//! A *distance* is always a round-trip time.
+//! ```text
+//! method              waits for                            reach 0   reach 40 ms
+//! forward_timeout     the replica that got a write         400 ms    640 ms
+//! fallback_patience   a fallback                            50 ms     90 ms
+//! hedge_after         a replica's response to a read       100 ms    180 ms
+//! down_patience       the same, if the replica is down     250 ms    290 ms
+//! page_patience       a page of a listing                  400 ms    640 ms
+//! ```
+//!
+//! Measured response times can shorten a wait: see `patience`, `failover_delay` and `late_after`.
 
 use std::time::Duration;
 
@@ -38,7 +47,7 @@ impl Timers {
         Self { options: options.clone(), reach }
     }
 
-    /// Returns the timers for a request that also needs a node at this distance.
+    /// Returns the timers for a request that also needs a node at this distance, which is a round-trip time.
     pub(crate) fn reaching(&self, distance: Duration) -> Self {
         Self::new(&self.options, self.reach.max(distance))
     }
@@ -69,8 +78,8 @@ impl Timers {
         ms(self.options.forward_patience_ms) / 4
     }
 
-    /// Returns how long a read waits for a replica before it asks one more. `read_p95` is the 95th percentile of the
-    /// read latency, if that is known.
+    /// Returns how long a read waits for a replica before it asks one more. That is `read_p95`, the 95th percentile of
+    /// the read latency, kept between 3 ms and `hedge_after`. If the latency is unknown, it is `hedge_after`.
     pub(crate) fn patience(&self, read_p95: Option<Duration>) -> Duration {
         // One time slice of a busy machine. If a thread has to wait for the CPU, here or on the replica, the reply is
         // late by that much although the replica is not slow.
@@ -83,7 +92,7 @@ impl Timers {
         }
     }
 
-    /// Returns the longest time that a read waits for a replica before it asks one more.
+    /// Returns the upper limit of `patience`: the longest that a read waits for a replica before it asks one more.
     pub(crate) fn hedge_after(&self) -> Duration {
         ms(self.options.hedge_after_ms) + 2 * self.reach
     }
@@ -93,12 +102,12 @@ impl Timers {
     pub(crate) fn failover_delay(&self, view: &View) -> Option<Duration> {
         let delay = view.failover_delay()?;
 
-        // The request leaves the data centre.
+        // It does not apply to a request that leaves the data centre.
         if !self.reach.is_zero() {
             return None;
         }
 
-        // The nodes are so slow that the delay would not shorten the wait.
+        // Nor does it apply if all nodes are so slow that it would not shorten the wait.
         if delay >= self.forward_timeout() {
             return None;
         }
@@ -136,7 +145,8 @@ fn ms(ms: u32) -> Duration {
 
 // A `Plan` holds a request's replicas (`write_set`) and the votes that it needs from them (`quorum`).
 impl Plan {
-    /// Returns the shortest distance within which the replicas that are up can meet the quorum.
+    /// Returns the shortest distance (round-trip time) within which the replicas that are up can meet the quorum. If
+    /// they cannot, it is the distance of the farthest replica.
     ///
     /// Replicas beyond that distance do not extend the timeouts. So a request that stays in its region bypasses a hung
     /// replica as quickly as in a cluster without regions.
@@ -153,6 +163,7 @@ impl Plan {
 
     /// Whether the replicas that are up and no farther than `distance` can meet the quorum.
     fn has_quorum_within(&self, distance: Duration) -> bool {
+        // Try it out on a copy, as if those replicas had acknowledged.
         let mut quorum = self.quorum.clone();
         for replica in self.write_set() {
             if replica.liveness == Liveness::Up && self.scope.view.distance(replica.node) <= distance {

@@ -1,8 +1,8 @@
 //! Predicts where new nodes would help. The health checks use it to advise operators, and pods use it for autoscaling.
 //!
 //! A partition's replicas are spread over the zones whatever their sizes. With N = 3 and three zones, each zone stores
-//! every key once. The members of a small zone then store more than the others, and a new node in another zone takes
-//! nothing from them.
+//! every key once. If the zones have 1, 2 and 2 equal nodes, the single node stores all keys and the others half of
+//! them, although 3/5 each would be fair. A new node in one of the larger zones takes nothing from the single node.
 //!
 //! All functions are about one region, or a cluster without regions. `replicas` is the number of replicas that a key
 //! has there.
@@ -75,7 +75,7 @@ pub fn additions(members: &[Member], replicas: usize) -> BTreeMap<(String, u32),
 /// How many nodes with the same zone and weight must join before `members[index]` stores less.
 ///
 /// One is not always enough. The first new nodes may only take replicas from other zones, or add the replicas that a
-/// cluster with fewer than N members lacks.
+/// cluster with fewer than N members lacks. If no number up to the largest N helps, the result is 1.
 pub fn nodes_to_relieve(members: &[Member], index: usize, replicas: usize) -> usize {
     let share_before = key_shares(members, replicas)[index];
 
@@ -89,9 +89,10 @@ pub fn nodes_to_relieve(members: &[Member], index: usize, replicas: usize) -> us
     1
 }
 
-/// Whether all zones should get a new node at the same time. This is true if adding equal nodes to one zone after
-/// another has a step that does not relieve the busiest member. With N = 3 and three zones of one node, for example, a
-/// fourth node takes nothing from the other two zones.
+/// Whether all zones should get a new node at the same time, because a single new node can be useless.
+///
+/// This adds equal nodes to the zones in turn, and returns true if one of them does not relieve the busiest member.
+/// With N = 3 and three zones of one node, for example, a fourth node takes nothing from the other two zones.
 pub fn must_grow_together(zones: usize, replicas: usize) -> bool {
     let busiest = |nodes: usize| largest_key_share(nodes, zones, replicas);
     let next_node_is_useless = |nodes: usize| busiest(nodes + 1) > busiest(nodes) - ROUNDING_TOLERANCE;
@@ -112,7 +113,7 @@ fn key_shares(members: &[Member], replicas: usize) -> Vec<f64> {
     // The rules say how many of a partition's replicas each zone may have.
     let rules = ZoneRules::new(members, replicas.min(members.len()));
 
-    // Shares count partitions, so with a single partition they are fractions of the whole.
+    // `shares` counts partitions. For a ring of 1 partition, its unrounded results are thus fractions of all keys.
     shares(members, &rules, 1).iter().map(|share| share.exact).collect()
 }
 

@@ -1,7 +1,8 @@
 //! The encoding of the messages and replies about registers, the keys of linearizable buckets.
 //!
 //! Most messages go from a leader to the other replicas, and carry the bucket's N and the leader's *round* (its Paxos
-//! ballot). A *proposal* goes the other way: it forwards a client's operation to the leader.
+//! ballot). A *proposal* goes the other way: it forwards a client's operation to the leader. An operation that writes
+//! has a *change*: the value, its conditions and the ID of the request.
 //!
 //! Transactions use proposals too. A *prepare* wraps one *line* of the transaction, which is an ordinary write, addition
 //! or check. It usually leaves an *intent* that locks the key, and a *resolve* later commits or removes that intent.
@@ -29,7 +30,7 @@ use crate::wire::{
 mod message_kind {
     /// Paxos phase 1.
     pub(super) const PROMISE: u8 = 1;
-    /// The leader asks for a replica's copy of a key.
+    /// The leader asks for a replica's copy of a key. If the copy matches the leader's `digest`, only that is returned.
     pub(super) const CONSULT: u8 = 2;
     /// Paxos phase 2.
     pub(super) const ACCEPT: u8 = 3;
@@ -225,8 +226,7 @@ fn take_optional_u64(input: &mut Bytes) -> Result<Option<u64>, WireError> {
 const HAS_TIME: u8 = 2;
 
 fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
-    // `asked_us` is when the client's node began the request, or 0 if unknown. It is a field of the change, but
-    // `put_change` leaves it out.
+    // `asked_us` is when the client's node began the request, or 0 if unknown. `put_change` leaves this field out.
     let asked_us = proposal.operation.change().map_or(0, |change| change.attempt.asked_us);
     let has_time = asked_us != 0;
 
@@ -239,6 +239,7 @@ fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
 
     // A version counter that the key had reached before the request's first attempt, or 0.
     out.extend_from_slice(&proposal.reached.to_le_bytes());
+    // The time until the client's deadline, and the time within which the receiver must begin.
     out.extend_from_slice(&proposal.remaining_ms.to_le_bytes());
     out.extend_from_slice(&proposal.start_within_ms.to_le_bytes());
     put_key(out, &proposal.key);
@@ -287,6 +288,7 @@ struct PrepareKind {
 
 /// The codes of prepares. `Lay` evaluates the line and stores (*lays*) its intent. `LayOrRefuse` is its form at cluster
 /// version 9. `Trial` only evaluates the line, and `Recall` only asks whether the transaction has committed.
+/// `blocks_reads` says whether reads of the key must wait for the intent too.
 const PREPARE_KINDS: [PrepareKind; 8] = [
     PrepareKind { code: 6, purpose: PreparePurpose::LayOrRefuse, has_primary: false },
     PrepareKind { code: 7, purpose: PreparePurpose::LayOrRefuse, has_primary: true },
@@ -324,6 +326,7 @@ fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
         }
         Operation::Prepare(prepare) => {
             out.push(prepare_code(prepare));
+            // `attempt` is not a count, but a random number that the lines of one attempt of the transaction share.
             out.extend_from_slice(&prepare.attempt.to_le_bytes());
             if let Some(primary) = &prepare.primary {
                 put_encoded(out, primary);
@@ -448,11 +451,11 @@ fn take_read_answer(input: &mut Bytes) -> Result<ReadAnswer, WireError> {
     let acks = take_u8(input)?;
     let n = take_u8(input)?;
     let object = Object::decode(&take_object(input)?)?;
+    // The last three fields are not sent. Registers use no fallbacks, and `store` would time this node's own store.
     Ok(ReadAnswer { object: Box::new(object), acks, n, sloppy: false, is_unanimous: true, store: None })
 }
 
-/// Writes the result of a step of a transaction. If the step has laid an intent, the serial number of that intent
-/// follows.
+/// Writes the result of a step of a transaction, and the serial number of the intent if the step has laid one.
 fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
     let (code, serial) = match answer {
         IntentAnswer::Laid(serial) => (0, Some(serial)),

@@ -3,6 +3,18 @@
 //! An *endpoint* is a node's address from `--endpoint`. The *attempt timeout* is how long a node may be silent before
 //! the client tries another endpoint. A client that *checks* a node first asks it which members it sees. It skips a
 //! node that does not respond, and tries a node that is cut off from most members last.
+//!
+//! ```text
+//! function         is for                          checks the node first
+//! for_keys         the library's calls on keys     no
+//! for_batches      batches and transactions        no
+//! for_streams      responses that take minutes     yes
+//! for_queries      index queries                   yes
+//! call, fetch      one request about the cluster   yes
+//! call_unchecked   one request on a key or node    only for a conditional write
+//! ```
+//!
+//! The `for_…` functions return a client, and the others send the request themselves. All build on `connect`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -89,13 +101,15 @@ fn warn_once(warning: &str) {
     }
 }
 
-/// Returns a client for the library's calls on keys. It gives up at once if no endpoint accepts a connection.
+/// Returns a client for the library's calls on keys. A call has `RETRY_FOR` for all its attempts, but gives up at once
+/// if no endpoint accepts a connection (`failing_fast`).
 pub(crate) fn for_keys(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     let client = connect(endpoints)?;
     Ok(client.with_timeout(RETRY_FOR).failing_fast())
 }
 
-/// Like [`for_keys`], for a call with a `--timeout`. A node may be silent for that long.
+/// Like [`for_keys`], for a call with a `--timeout`. A node may be silent for that long, and the call is retried until
+/// it has made no progress for that long.
 pub(crate) fn for_keys_with_timeout(endpoints: &[Endpoint], timeout: Duration) -> Result<Client, Failure> {
     let client = for_keys(endpoints)?;
     Ok(client.retrying_for(timeout).with_attempt_timeout(attempt_timeout(endpoints, timeout)))
@@ -169,6 +183,7 @@ pub(crate) async fn call_unchecked(
     Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
 }
 
+/// Whether the request is a write with an `If-…` header, or with a condition on a field in its query.
 fn is_conditional_write(request: &Request) -> bool {
     if request.method.is_safe() {
         return false;

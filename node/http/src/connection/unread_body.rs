@@ -51,10 +51,12 @@ struct ReturnedBody {
 
 /// A request's body, as a handler gets it. The rest goes back to [`UnreadBody`].
 pub(crate) struct RequestBody {
+    /// `None` once a read has reported the end of the body.
     body: Option<Incoming>,
     /// `None` if the request has no body, or uses HTTP/2.
     slot: Option<BodySlot>,
     was_read: bool,
+    /// The digests that have yet to be checked. The check empties this, so it happens only once.
     digests: Digests,
 }
 
@@ -108,7 +110,7 @@ impl Body for RequestBody {
 
         let frame = ready!(Pin::new(body).poll_frame(cx)).transpose()?;
         match &frame {
-            // `is_end_stream` stays false for a chunked body, so the end is recorded by dropping the body.
+            // Hyper's `is_end_stream` stays false for a chunked body, so the end is recorded by dropping the body.
             None => self.body = None,
             Some(frame) if frame.trailers_ref().is_some_and(|trailers| trailers.keys().any(is_digest)) => {
                 return Poll::Ready(Some(Err("a digest must be in a header, not in a trailer".into())));
@@ -121,8 +123,8 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        // In HTTP/2 the end can arrive between two reads. Reporting it only after the digests are checked makes the
-        // caller read once more.
+        // In HTTP/2 the end can arrive between two reads. If it were reported then, the caller would stop reading, and
+        // the digests would never be checked. So it is reported only once no digest is left to check.
         self.digests.is_empty() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
@@ -140,7 +142,7 @@ impl Drop for RequestBody {
 }
 
 impl UnreadBody {
-    /// Returns what is left, after the [`RequestBody`] was dropped.
+    /// Returns what is left after the [`RequestBody`] was dropped, or `None` if the whole body was read.
     pub(crate) fn rest(self) -> Option<BodyRemainder> {
         let ReturnedBody { body, was_read } = std::mem::take(&mut *self.slot.lock());
         let body = body.filter(|body| !body.is_end_stream())?;
@@ -152,7 +154,7 @@ impl UnreadBody {
 /// The part of a body that no handler has read.
 pub(crate) struct BodyRemainder {
     body: Incoming,
-    /// False if the client still waits for `100 Continue`.
+    /// Whether the client has begun to send the body. False if it still waits for `100 Continue`.
     is_sent: bool,
 }
 
@@ -161,7 +163,7 @@ impl BodyRemainder {
     pub(crate) async fn finish_request<B>(self, response: &mut Response<B>) {
         let Self { mut body, is_sent } = self;
 
-        // Nothing arrives soon from a client that waits for `100 Continue`, or that has timed out.
+        // The rest is worth waiting for only if the client is sending it, and the request has not timed out.
         let is_late = [StatusCode::REQUEST_TIMEOUT, StatusCode::GATEWAY_TIMEOUT].contains(&response.status());
         let is_coming = is_sent && !is_late;
 

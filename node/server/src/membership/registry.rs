@@ -8,8 +8,15 @@
 //! at once.
 //!
 //! There are two copies in memory: `gossip` has the registry as it is on disk, and `RegistryState` has the newest one.
-//! `store` and `once_durable` begin a write on the file thread, by calling the `DurableState` methods at the end of
-//! this file. `once_durable` also runs a callback when the write has ended.
+//! For example, a client changes the bucket `carts`:
+//!
+//! 1. `edit_registry` changes `newest`, notes the name `carts` as unsaved, and calls `once_durable`.
+//! 2. That calls `unsaved`, at the end of this file, and has the file thread write the copy that it makes.
+//! 3. If the write succeeds, `on_stored` puts the copy into force and gives it to gossip. If not, `withdraw` resets
+//!    `newest` to gossip's copy.
+//! 4. The callback of `once_durable` responds to the client.
+//!
+//! A change from another node uses `store` instead, which does the same without a callback.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +41,8 @@ pub(super) struct RegistryState {
     newest: Registry,
     /// The entries that have changed since the last write began.
     unsaved: ChangedNames,
+    /// The write under way, and the callbacks that wait for the next. Its `durable` is `None` except on entry to
+    /// `on_stored`, which takes the snapshot out.
     writes: Writes<RegistrySnapshot, Member>,
 }
 
@@ -65,6 +74,7 @@ impl Member {
     /// force on this node. Other members do not confirm it, so the set of members in the response is empty.
     pub(super) fn edit_registry(&mut self, mut edit: PendingEdit) {
         let mut names = Vec::new();
+        // `apply` leaves the registry as it is. It returns the entries to set, or to delete if the value is `None`.
         for (name, value) in edit.apply(&self.registry.newest) {
             if let Err(error) = self.set_entry(&name, value) {
                 let _ = edit.reply.send(Err(error));
@@ -78,8 +88,8 @@ impl Member {
             return;
         }
 
-        // `revoke_missing` revokes the tokens that the newest registry lacks, without waiting for the disk.
         self.registry.unsaved.from_clients.extend(names);
+        // This revokes the tokens that the newest registry lacks, without waiting for the disk.
         self.task.access.revoke_missing(&self.registry.newest);
         self.once_durable::<RegistrySnapshot>(|_, written| {
             let result = written.map(|()| BTreeSet::new()).map_err(BucketError::Storage);
@@ -89,6 +99,7 @@ impl Member {
 
     /// Sets an entry of the newest registry. `None` deletes it.
     fn set_entry(&mut self, name: &str, value: Option<String>) -> Result<(), BucketError> {
+        // Too many responses already wait for the disk.
         if self.registry.writes.is_full() {
             return Err(BucketError::Undecided(EditError::Busy));
         }
@@ -129,6 +140,7 @@ impl Member {
         }
     }
 
+    /// Whether the catalogue has replaced the registry.
     fn has_registry_ended(&self) -> bool {
         self.catalogue.as_ref().is_some_and(CatalogueChain::is_complete)
     }
@@ -141,6 +153,7 @@ impl DurableState<Member> for RegistrySnapshot {
         &mut member.registry.writes
     }
 
+    /// Returns the job that writes the newest registry, and clears the unsaved names. `None` if there are none.
     fn unsaved(member: &mut Member) -> Option<Save<Self>> {
         let changed = std::mem::take(&mut member.registry.unsaved);
         if changed == ChangedNames::default() {
@@ -161,16 +174,18 @@ impl DurableState<Member> for RegistrySnapshot {
             return;
         }
 
-        // Each `adopt_entries` replaces the bucket properties or the tokens that requests use.
+        // These calls replace the bucket properties and the access tokens that requests use.
         member.task.buckets.adopt_entries(&registry, &member.task.store);
         member.task.access.take(&registry);
 
-        // Changes from peers travel with the next exchanges. Those from this node's clients go to some members at once.
+        // Both calls replace gossip's copy, and send the named entries with the next exchanges. `publish` also sends
+        // them to some members at once.
         member.gossip.adopt(registry.clone(), changed.from_peers.into_iter().collect());
         member.gossip.publish(registry, changed.from_clients);
     }
 
-    /// Goes back to the registry on disk. The changes of other nodes are not lost, because they are sent again.
+    /// Goes back to the registry on disk after a failed write, and returns true so that the write is not retried. The
+    /// changes of other nodes are not lost, because they are sent again.
     fn withdraw(member: &mut Member) -> bool {
         member.registry.newest = member.gossip.registry().clone();
         member.registry.unsaved = ChangedNames::default();

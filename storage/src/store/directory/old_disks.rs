@@ -3,6 +3,9 @@
 //!
 //! Each disk has one sorted sequence of objects, and one of hints for each node that it kept hints for. [`OldObjects`]
 //! reads all these sequences side by side, and merges the copies of each key into one object.
+//!
+//! For example, disk 1 has the objects `a` and `c` and a hint of `b`, and disk 2 has the object `a`. That makes three
+//! cursors, which yield the merge of both copies of `a`, then `b`, then `c`.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -41,7 +44,8 @@ struct Disk {
     _lock: File,
 }
 
-/// The objects of all disks, in the order of their tokens. Each is the merge of its copies and hints.
+/// The objects of all disks, in the order of their row keys, which begin with the token on the ring. Each is the merge
+/// of its copies and hints.
 #[derive(Debug)]
 pub struct OldObjects<'a> {
     cursors: Vec<Cursor<'a>>,
@@ -60,8 +64,11 @@ struct Cursor<'a> {
 }
 
 impl OldDisks {
-    /// Opens data directories, or the `left-…` folders in which they keep the data of earlier nodes. If a directory has
-    /// such folders, they are read in its place. Rows that cannot be read are an error, unless `skips_damage` is set.
+    /// Opens data directories of one cluster. Rows that cannot be read are an error, unless `skips_damage` is set.
+    ///
+    /// A node that restarts after it was removed moves its old data into a `left-…` folder, and begins empty. So if a
+    /// directory has such folders with data that was not handed over, they are read instead of the directory. A path
+    /// can also name such a folder itself.
     pub fn open(paths: &[PathBuf], skips_damage: bool) -> Result<Self, DirectoryError> {
         let mut disks = Vec::new();
         let mut first_cluster = None;
@@ -132,7 +139,8 @@ impl Disk {
         // `summarize` makes the short description that the engine stores beside each large value.
         let engine = DiskEngine::open_with_summaries(&path.join(ENGINE_DIR), &EngineOptions::default(), summarize)?;
 
-        // The replay of the commit log is only needed to restore Merkle trees.
+        // The engine has already replayed its commit log. This drops the record of what that added, which only a
+        // serving node needs, for its Merkle trees.
         drop(engine.take_replay());
 
         Ok(Self { path, engine, skips_damage, is_damaged: Cell::new(false), _lock: lock })
@@ -213,6 +221,7 @@ impl<'a> Cursor<'a> {
             && let Some(from) = self.from.take()
         {
             let mut rows = self.disk.scan(self.keyspace, &from, PAGE_ROWS)?;
+            // The scan has no upper bound, so it can run into the hints for the next target.
             rows.retain(|(row, _)| row.starts_with(&self.prefix));
             // Appending a zero byte gives the smallest row key after the last one.
             self.from = rows.last().map(|(last, _)| [last, &[0][..]].concat());

@@ -1,10 +1,14 @@
 //! Runs background work that has to visit many rows, such as reaping, in small steps.
 //!
-//! A [`Job`] says what to read and what to do with it. [`PagedPass`] drives the job: it reads a page, waits for the
-//! writes that follow from the page, and reads the next. After a failure it pauses and starts over, because it cannot
-//! tell which of its writes were lost.
+//! A [`Job`] says what to read and what to do with it, and [`PagedPass`] drives the job. A *pass* is one run over all
+//! rows of a subject, such as a partition. For a partition with 300 rows, the calls of `step` do this:
 //!
-//! A *pass* is one run over all rows of a subject, such as a partition. A *page* is the rows that one step of it reads.
+//! 1. Begin the pass. The job reads a *page* of 256 rows, and queues its writes for them.
+//! 2. Do nothing, as long as those writes are not done.
+//! 3. The job reads the other 44 rows, and queues its writes, which are awaited likewise.
+//! 4. The job reads an empty page, which ends the pass.
+//!
+//! After a failure there is a pause, and the pass starts over, because it cannot tell which of its writes were lost.
 
 use std::sync::Arc;
 
@@ -27,7 +31,7 @@ pub(in crate::store) trait Job {
     /// Takes the subject of the next pass, if one is due.
     fn take_due(&mut self, store: &StoreCore) -> Option<Self::Subject>;
 
-    /// Reads one page from the cursor, and queues its writes. An empty page ends the pass.
+    /// Reads one page with `Cursor::read`, and queues its writes. The pass ends if the cursor then has no next page.
     fn page(&mut self, store: &Arc<StoreCore>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError>;
 
     /// Makes the subject of a failed pass due again.
@@ -36,7 +40,8 @@ pub(in crate::store) trait Job {
 
 /// The position of a pass.
 pub(in crate::store) struct Cursor {
-    /// The engine's generation when the pass began. It changes if a write fails (E6).
+    /// The engine's generation when the pass began. It changes if a write fails (E6). This is not the generation of a
+    /// bucket.
     pub(in crate::store) generation: u64,
     rows_max: usize,
     /// Where the next page begins. `None` before the first page and after the last.
@@ -62,7 +67,7 @@ impl Cursor {
         let start = self.next.as_deref().unwrap_or(from);
         let rows = store.engine.scan(keyspace, start, to, self.rows_max)?;
 
-        // Appending a zero byte gives the smallest key after the last one.
+        // Appending a zero byte gives the smallest key after the last one. An empty page leaves `None`.
         self.next = rows.last().map(|(last, _)| [last, &[0][..]].concat());
         Ok(rows)
     }
@@ -80,10 +85,11 @@ impl<J: Job> PagedPass<J> {
         Self { job, running: None, backoff: RetrySchedule::default() }
     }
 
-    /// Works on the next page. Returns [`Rebuild::Finished`] if no pass is due, and during a pause.
+    /// Works on the next page. The result, despite its type's name, only says when to call again:
     ///
-    /// Returns `Rebuild::Waiting` while the writes that the next page must see are not done, and otherwise
-    /// `Rebuild::Advanced`, also after a failure.
+    /// - `Advanced`: at once. A page was handled, or the pass has failed.
+    /// - `Waiting`: a little later. The writes that the next page must see are not done.
+    /// - [`Rebuild::Finished`]: not for now. No pass is due, or the pause after a failure is not over.
     pub(in crate::store) fn step(&mut self, store: &Arc<StoreCore>) -> Rebuild {
         let now = store.clock.seconds();
         if self.running.is_none() && self.backoff.is_over(now) {
@@ -106,7 +112,7 @@ impl<J: Job> PagedPass<J> {
         };
 
         match result {
-            // The pass is complete.
+            // The pass is complete, so it is not put back into `running`.
             Ok(()) if cursor.next.is_none() => self.backoff = RetrySchedule::default(),
             Ok(()) => {
                 cursor.awaited_writes = Some(store.writes.in_flight.earlier());

@@ -10,6 +10,10 @@
 //! 1. It is *opened*: from now on, writes to later rows record their new sizes in a list.
 //! 2. It waits until the writes that began before are done.
 //! 3. It reads the rows. Where the list has a row too, the size in the list counts.
+//!
+//! For example, the rows up to `f` have been counted, and the open page will cover `g` to `m`. A write that grows `c`
+//! from 10 to 30 bytes adds 20 to the sum. Writes to `h` and `x` go into the list. When the page is added, `h` counts
+//! with its listed size, whether or not the read saw that write, and `x` is left to a later page.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,9 +43,10 @@ pub(super) struct Counter {
     is_due: AtomicBool,
     /// Locked during each call of `count`.
     schedule: Mutex<Schedule>,
-    /// The partition in `current`, encoded by [`tag_of`], or 0. It lets the writes to other partitions avoid the lock
-    /// of `current`.
+    /// The partition in `current`, encoded by [`tag_of`], or 0 before the first count. It lets the writes to other
+    /// partitions avoid the lock of `current`. It is not cleared when a count ends, so a match is only a hint.
     counting: AtomicU32,
+    /// The count of the partition that is under way, if any.
     current: Mutex<Option<PartitionCounter>>,
 }
 
@@ -51,11 +56,11 @@ struct Schedule {
     /// The partition that is counted next. A new round goes on from here, so all partitions get their turn, however
     /// often quotas are added.
     next: u16,
-    /// The number of partitions that the round has yet to count.
+    /// The number of partitions that the round has yet to count. 0 if no round is running.
     left: u16,
     /// The losses when the round began. `None` before the first round, and after an error.
     losses: Option<Losses>,
-    /// The writes that the open page waits for.
+    /// The writes that the open page waits for (step 2). `None` between two calls means that the next opens a page.
     awaited: Option<EarlierWrites>,
 }
 
@@ -73,11 +78,12 @@ pub(super) struct PartitionCounter {
     partition: PartitionId,
     /// The buckets that had a quota when this count began, each with its tracked sizes.
     tallies: Arc<Tallies>,
-    /// The last row that `sums` includes.
+    /// The last row that `sums` includes. `None` before the first page, and after the empty page that ends the count.
     through: Option<Bytes>,
     /// The bytes so far, by bucket.
     sums: BTreeMap<String, u64>,
-    /// While a page is open: the new sizes of the later rows that have been written since.
+    /// The list of step 1: the new sizes of the rows after `through` that have been written since the page was opened.
+    /// `None` while no page is open.
     written: Option<RowSizes>,
 }
 
@@ -178,6 +184,7 @@ impl QuotaSizes<'_> {
     pub fn count(&self) -> Result<Rebuild, StoreError> {
         let core = self.core;
         let counter = &self.table.counter;
+        // The number of partitions is not known until the store serves.
         let Some(serving) = core.serving.get() else { return Ok(Rebuild::Finished) };
         let partitions = serving.trees.partitions();
 
@@ -193,6 +200,7 @@ impl QuotaSizes<'_> {
             schedule.losses = Some(losses);
         }
 
+        // There is nothing to do if no round is running, or no bucket has a quota.
         if schedule.left == 0 || self.is_empty() {
             *counter.current.lock() = None;
             schedule.awaited = None;
@@ -217,7 +225,7 @@ impl QuotaSizes<'_> {
         Ok(Rebuild::Advanced)
     }
 
-    /// Reads the open page and adds it to the count. After the partition's last page, publishes its sizes.
+    /// Step 3: reads the open page and adds it to the count. After the partition's last page, replaces its sizes.
     fn count_page(&self, schedule: &mut Schedule, partitions: PartitionCount) -> Result<(), StoreError> {
         let counter = &self.table.counter;
         let (through, tallies) = {
@@ -235,7 +243,8 @@ impl QuotaSizes<'_> {
         let mut current = counter.current.lock();
         let Some(mut count) = current.take() else { return Ok(()) };
 
-        // If the set of buckets has changed, the count has missed rows and writes. The partition begins again.
+        // `tallies` is replaced when the set of buckets changes. The count has then missed rows and writes, so it is
+        // dropped, and the partition begins again.
         if !Arc::ptr_eq(&tallies, &self.table.tallies.load()) {
             return Ok(());
         }
@@ -256,6 +265,7 @@ impl QuotaSizes<'_> {
             return Ok(());
         }
 
+        // The partition is complete. Its sums replace the tracked sizes, while the lock still keeps writes out.
         for (name, bucket) in tallies.iter() {
             let counted_bytes = count.sums.get(name).copied().unwrap_or(0);
             self.table.change_size(&self.core.clock, &bucket.tally, count.partition, |_| counted_bytes);
@@ -300,6 +310,7 @@ impl QuotaSizes<'_> {
                 },
             };
             page_bytes += length;
+            // `footprint` turns the length of the row into the bytes that count against the quota.
             page.sizes.insert(row, bucket.footprint.bytes(&key, length));
         }
         Ok(page)
