@@ -6,6 +6,9 @@
 //!    release (G18).
 //! 3. With all pledges, that voter proposes the same topology with the higher version.
 //!
+//! The poll alone would not be safe: a member could report version 10, be downgraded, and then find the cluster at a
+//! version that its release cannot run.
+//!
 //! A pledge ends with the next decided topology. If none comes, the member proposes an unchanged one, so that a failed
 //! attempt does not prevent a downgrade for good (G20).
 //!
@@ -16,8 +19,7 @@
 //! [`Upgrade::reply`] takes a response. Pledges are stored in [`Decisions::state`], which the caller makes durable
 //! before it sends a response. A request to the node itself takes the same path.
 //!
-//! `Decisions` is this node's Paxos state machine for topologies. Its `known()` is the latest decided topology, and a
-//! `Position` identifies a topology in that sequence.
+//! `Decisions` is this node's Paxos state machine for topologies. Its `known()` is the latest decided topology.
 
 mod options;
 mod status;
@@ -55,18 +57,20 @@ pub struct Upgrade {
     /// The highest cluster version that this node's release supports.
     highest: ClusterVersion,
     options: UpgradeOptions,
-    /// The highest version at which an operator has held the cluster. The hold ends once the cluster is above it.
+    /// The highest version at which an operator's command has held the cluster. It is never cleared: a hold at 9 just
+    /// has no effect once the cluster is at 10. The setting `options.hold` is another kind of hold, at every version.
     held: Option<ClusterVersion>,
     /// The last response of each member.
     responses: BTreeMap<NodeId, UpgradeReadiness>,
+    /// The time at which the next round of requests is due. `ZERO` makes it due at once.
     next_round: Duration,
     /// The index of the member with which the next round begins.
     next_member: usize,
     /// Whether the next round must tell all members about a new hold.
     announces_hold: bool,
-    /// The topology to which `ready_since` and `pledged_since` refer.
+    /// Identifies the latest decided topology. A new one restarts `ready_since` and `pledged_since`.
     position: Position,
-    /// Since when neither an obstacle nor a hold has kept the version from rising.
+    /// The start of the settle time. `None` while an obstacle or a hold keeps the version from rising.
     ready_since: Option<Duration>,
     /// Since when this node has been bound by a pledge.
     pledged_since: Option<Duration>,
@@ -117,6 +121,7 @@ impl Upgrade {
     /// Accepts an operator's order to finish the upgrade now, even if it is held.
     pub fn finish(&mut self, now: Duration) {
         if self.ordered_at.is_none() {
+            // The order must not rest on old responses, so all members are asked again.
             self.responses.clear();
             self.ordered_at = Some(now);
             self.next_round = now;
@@ -134,7 +139,7 @@ impl Upgrade {
         let position = decisions.known().position();
 
         if let Some(wanted) = request.pledge {
-            // A pledge holds only for the decision that follows one particular topology.
+            // A pledge holds only for the decision that follows the topology `after`, so that must be the latest here.
             let is_current = wanted.after == position;
             let is_supported = wanted.version <= self.highest;
             let is_allowed = request.is_ordered || !self.is_held_here(decisions.known());
@@ -171,6 +176,7 @@ impl Upgrade {
         down: &BTreeSet<NodeId>,
         now: Duration,
     ) -> Vec<(NodeId, ReadinessRequest)> {
+        // The usual case: the cluster is already at this release's version.
         if decisions.known().cluster_version() >= self.highest {
             self.ordered_at = None;
             self.responses.clear();
@@ -218,7 +224,8 @@ impl Upgrade {
         self.options.hold || self.held >= Some(topology.cluster_version())
     }
 
-    /// Whether this node or any other member holds the cluster at its version.
+    /// Whether this node or any other member holds the cluster at its version. Another member's command has been
+    /// merged into `self.held`, so only its setting (`always_holds`) has to be checked.
     fn is_held_anywhere(&self, topology: &Topology) -> bool {
         self.is_held_here(topology) || self.responses.values().any(|response| response.always_holds)
     }
@@ -263,7 +270,8 @@ impl Upgrade {
         self.responses.retain(|node, _| topology.member(*node).is_some());
         let obstacles = self.obstacles(topology, down);
 
-        // An order expires early if a member is down or runs an earlier release, or if partitions are moving.
+        // An order gets the long timeout if at most some responses are missing (`Silent`). It gets the short one if a
+        // member is down or runs an earlier release, or if partitions are moving.
         let only_awaits_responses = obstacles.iter().all(|obstacle| matches!(obstacle, UpgradeObstacle::Silent(_)));
         let order_timeout = if only_awaits_responses { ORDER_MAX } else { ORDER_MIN };
         if self.ordered_at.is_some_and(|ordered_at| now >= ordered_at + order_timeout) {

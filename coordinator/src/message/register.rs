@@ -5,6 +5,15 @@
 //! their clients' requests to the leader, which asks the replicas to accept each new version. A replica that has
 //! promised a later round replies with `Outvoted` instead.
 //!
+//! Say A receives a client's write, and B is the replica that should lead:
+//!
+//! ```text
+//! A → B          Propose   B replies with `Answered` at the end
+//! B → replicas   Promise   only if B does not lead yet
+//! B → replicas   Consult   only for the key's first request in B's round
+//! B → replicas   Accept    B waits for a majority
+//! ```
+//!
 //! The replies `Merged` (success), `Missing` and `LowDisk` are in `ReplicaReply` instead of `RegisterReply`, because
 //! requests on eventual buckets use them too.
 
@@ -27,7 +36,7 @@ pub enum RegisterMessage {
         group: LeaderGroup,
         /// The round to promise.
         round: Round,
-        /// True if the sender was refilled. Its votes count again only once all replicas have made this promise.
+        /// Rare: the sender has lost data and was refilled. Its votes count again once all replicas have promised.
         after_refill: bool,
     },
     /// Grant the leader of this round a lease, with which it can answer reads from its own copy. Answered with
@@ -38,7 +47,8 @@ pub enum RegisterMessage {
         /// The leader's round.
         round: Round,
     },
-    /// Send the leader of this round the receiver's copy of the key. Answered with a value or `Outvoted`.
+    /// Reply with the receiver's copy of the key. A new leader asks this of a majority, because an earlier leader may
+    /// have written a version that it lacks. Answered with a value or `Outvoted`.
     Consult {
         /// The key.
         key: Key,
@@ -62,7 +72,7 @@ pub enum RegisterMessage {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Store this version, which a majority has already accepted.
+    /// Store this version, which a majority has already accepted. This is read repair, so it needs no round.
     Learn {
         /// The key.
         key: Key,
@@ -71,8 +81,8 @@ pub enum RegisterMessage {
     },
     /// Carry out this request as the leader.
     Propose(ForwardedProposal),
-    /// Like `Accept`, but names a version that was sent before instead of sending it again. Answered with `Missing` if
-    /// the receiver does not have that version. From cluster version 9 on.
+    /// Like `Accept`, but only names the version, whose value the receiver probably has. If it does not, it replies
+    /// with `Missing`. From cluster version 9 on.
     Confirm {
         /// The key.
         key: Key,
@@ -113,10 +123,11 @@ pub struct ForwardedProposal {
     pub n: ReplicationFactor,
     /// What to do. A write carries its request's id.
     pub operation: Operation,
-    /// A version counter that the key had reached before any node was asked to carry out the request, or 0 if none is
-    /// known. An earlier attempt of the request can only have written a later version.
+    /// A register's versions are numbered in order. This is a number that the key had reached before any node was
+    /// asked to carry out the request, or 0 if none is known. If it is 7, an earlier attempt of this request can only
+    /// have written version 8 or later.
     pub reached: u64,
-    /// True if another node may have carried out the request.
+    /// True if a node that was asked earlier may have carried out the request. It must not be applied twice.
     pub was_attempted: bool,
     /// The time left until the client's deadline when this was sent, in ms.
     pub remaining_ms: u32,
@@ -166,10 +177,10 @@ impl RegisterMessage {
         }
     }
 
-    /// Returns the role in which the sender needs a promise for its round.
+    /// Returns whether the sender is still a candidate for its round, or has been elected.
     ///
-    /// Only a candidate sends `Promise`. Any other message with a round comes from an elected leader, so a replica that
-    /// missed the election can make its promise when the message arrives.
+    /// A replica promises each round to only one candidate, and only a candidate sends `Promise`. Any other message
+    /// with a round comes from an elected leader, so a replica that missed the election promises when that arrives.
     pub fn candidacy(&self) -> Candidacy {
         match self {
             Self::Promise { after_refill: true, .. } => Candidacy::Refilled,

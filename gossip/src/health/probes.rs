@@ -3,7 +3,7 @@
 //! other work. They are unrelated to gossip's probes.
 //!
 //! The monitor does no I/O, so a measurement spans several checks. The first call of [`Probes::measure`] queues a
-//! probe, which the driver sends. Its answer arrives in a later [`Sample`], and the same call then returns the time.
+//! probe, which the driver sends. Its answer arrives in a later [`Sample`], and a repeated call then returns the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,8 +70,9 @@ impl Probes {
             self.on_answer(answer);
         }
 
-        // `full` is pruned before `last`, so a full peer is remembered for one check longer than its probe. That check
-        // sends the next probe, so the peer does not appear to have room in between.
+        // A peer stays in `full` while it has a probe in `last`. The order of these two lines matters. In the check
+        // in which a full peer's probe expires, the peer is still in `full`, and `is_full` sends the next probe. In the
+        // other order, the peer would appear to have room until that probe is answered.
         self.full.retain(|node| WorkKind::ALL.iter().any(|work| self.last.contains_key(&(*node, *work))));
         self.last.retain(|_, probe| sample.now < probe.sent_at + PROBE_TIMEOUT);
     }
@@ -109,7 +110,10 @@ impl Probes {
     }
 
     /// Returns how long a peer took for a probe that was sent at or after `since`. Returns `None` until such a probe
-    /// has succeeded, and sends one if necessary.
+    /// has succeeded.
+    ///
+    /// This also sends a probe, unless one is pending or one was sent at or after `since`. So a failed probe is not
+    /// repeated until it is forgotten.
     pub(super) fn measure(&mut self, node: NodeId, work: WorkKind, since: Duration) -> Option<Duration> {
         if let Some(last) = self.last.get(&(node, work)) {
             let is_recent = last.sent_at >= since;
@@ -128,6 +132,7 @@ impl Probes {
 
     /// Whether a peer's disk was full at its last probe. Sends another probe if the last one has been forgotten.
     pub(super) fn is_full(&mut self, node: NodeId) -> bool {
+        // This is called only to send the probe. With a `since` of zero, any remembered probe is recent enough.
         self.measure(node, WorkKind::Sync, Duration::ZERO);
         self.full.contains(&node)
     }

@@ -4,6 +4,13 @@
 //! A message runs as a task of its own (`control/call.rs`), on a connection from a pool (`control/pool.rs`). Its time
 //! limit does not cover the whole call. It applies to each step of a new connection, and then to each *silence*, a time
 //! in which no byte moves. So a large message can cross a slow link (P8).
+//!
+//! | method         | sends to   | the node is recorded as failing                                  |
+//! |----------------|------------|------------------------------------------------------------------|
+//! | `call_address` | an address | never                                                            |
+//! | `call_node`    | a node     | after an error or a timeout                                      |
+//! | `probe`        | a node     | after an error, or after `limit` while the call keeps waiting    |
+//! | `test_path`    | a node     | never                                                            |
 
 mod call;
 mod pool;
@@ -56,7 +63,7 @@ impl Control {
     }
 
     /// Sends a message to an address ("host:port"), even if one of the nodes is not in a cluster yet. Returns the node
-    /// that responded, which may be this one, and its response. Each may be up to `CONTROL_BYTES_MAX` long.
+    /// that responded, which may be this one, and its response. Bodies are limited to `CONTROL_BYTES_MAX`.
     ///
     /// `limit` applies to each step of a new connection, and then to each silence. It is extended for a peer that is
     /// far away or behind a congested link.
@@ -89,6 +96,8 @@ impl Control {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
         let peer = self.network.health().entry(node);
 
+        // There are two limits. After `limit`, raised to the configured minimum, the node counts as failing. The call
+        // itself ends only at `limits`, which are normally much longer.
         let limit = self.limits(limit).silence;
         let limits = TimeLimits { step: PROBE_LIMITS.step.max(limit), silence: PROBE_LIMITS.silence.max(limit) };
 
@@ -119,8 +128,8 @@ impl Control {
         Ok(response.body)
     }
 
-    /// The limits for a caller that allows this much silence. A step of a new connection gets at most
-    /// `connect_timeout`.
+    /// The limits for a caller that allows this much silence. The silence is raised to at least `control_timeout_min`.
+    /// A step of a new connection gets the same time, but at most `connect_timeout`.
     fn limits(&self, silence: Duration) -> TimeLimits {
         let options = self.network.options();
         let silence = silence.max(options.control_timeout_min);

@@ -1,7 +1,14 @@
 //! The encoding of a client's write (a [`Change`]), which a node forwards to a replica or to the leader of a register.
 //!
 //! Most parts of a change are optional, and an absent part takes no space. Two bytes of flags at the start say which
-//! parts follow. The parts come in the order of [`put_content`].
+//! parts follow. Each `put_…` function writes what its `take_…` counterpart reads. There are two layouts:
+//!
+//! ```text
+//! put_forward   flags, flags, N, W, remaining_ms, start_within_ms, siblings_max, key, content
+//! put_change    flags, flags, siblings_max, content
+//! ```
+//!
+//! The *content* is the metadata, followed by the optional parts in the order of [`put_content`].
 
 use bytes::Bytes;
 use rondo_storage::store::{BlindPut, Change, Expiration, Ttl};
@@ -39,13 +46,14 @@ const IS_FIRST: u8 = 128;
 pub(super) const HAS_BATCH_PARTS: u8 = 2;
 /// The change includes a hash of its `Idempotency-Key` and its content, by which a retry is recognised for certain.
 pub(super) const HAS_FINGERPRINT: u8 = 4;
-/// The change includes the receipts that the client's context cites.
+/// The change includes *citations*: records of the writes that the client has seen, so that it replaces their
+/// retries too.
 pub(super) const HAS_CITATIONS: u8 = 8;
-/// The client itself has retried the request, and not only a node that forwards it.
+/// The client itself has marked the request as a retry. `IS_RETRY` is set for the retries of a forwarding node too.
 pub(super) const IS_CLIENT_RETRY: u8 = 16;
 /// The change names its series: the writes that its client sends one at a time.
 pub(super) const HAS_SERIES: u8 = 32;
-/// The change is a retry, and includes the time of the first attempt.
+/// An earlier attempt may have been applied. The change includes the time of the first attempt.
 pub(super) const IS_RETRY: u8 = 64;
 /// An edit of a document, such as a patch or an increment, follows the value.
 const HAS_EDIT: u8 = 128;
@@ -100,6 +108,7 @@ pub(super) fn take_forward(input: &mut Bytes) -> Result<ForwardedWrite, WireErro
 
     let quorum = if first_flags & IS_SLOPPY != 0 { QuorumKind::Sloppy } else { QuorumKind::Strict };
     let is_first = first_flags & IS_FIRST != 0;
+    // `is_local` is not encoded, because only the sender uses it, to choose a connection.
     Ok(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local: false })
 }
 
@@ -119,8 +128,9 @@ pub(super) fn take_change(input: &mut Bytes) -> Result<Change, WireError> {
 
 /// Writes the parts of a change whose length varies.
 fn put_content(out: &mut Vec<u8>, change: &Change) {
-    // A value that is restored from a dump expires at a fixed time, which is sent as the expiry time of the metadata.
-    // An earlier release ignores that time, and counts the TTL from the write.
+    // A TTL normally counts from the write, and `until_us` is 0. A value that is restored from a dump expires at the
+    // fixed time `until_us` instead. That time is sent in place of the metadata's `expires_us`. An earlier release
+    // ignores it, and counts the TTL from the write.
     let fixed_expiry_us = change.ttl.map_or(0, |expiration| expiration.until_us);
     put_metadata(out, &change.metadata, fixed_expiry_us);
 
@@ -149,7 +159,7 @@ fn put_content(out: &mut Vec<u8>, change: &Change) {
 fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_max: u16) -> Result<Change, WireError> {
     let has = |flag: u8| first_flags & flag != 0;
 
-    // The expiry time in the encoded metadata belongs to the TTL: see `put_content`.
+    // The encoded `expires_us` is really the fixed expiry time of the TTL, so it is moved there.
     let mut metadata = take_metadata(input)?;
     let until_us = std::mem::take(&mut metadata.expires_us);
 
@@ -158,6 +168,7 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
     let context = if has(HAS_CONTEXT) { Some(take_context(input)?) } else { None };
     let value = if has(HAS_VALUE) { Some(take_bytes(input, "value", OBJECT_BYTES_MAX)?) } else { None };
     let edit = if second_flags & HAS_EDIT != 0 {
+        // If the edit has JSON, such as a patch, that is the change's value, which was read above.
         let json = value.as_deref().unwrap_or_default();
         Some(Box::new(edit::take_edit(input, json)?))
     } else {
@@ -167,7 +178,7 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
 
     let blind = if has(BLIND_SIBLING) { BlindPut::Sibling } else { BlindPut::Overwrite };
     let conflict = if has(LAST_WRITER_WINS) { Conflict::Lww } else { Conflict::Siblings };
-    // Without the flags, only the lowest bit is left.
+    // Removing the other flags leaves the lowest bit, which is the durability.
     let durability = durability_of(second_flags & !ALL_SECOND_FLAGS)?;
 
     let change = Change {

@@ -4,8 +4,13 @@
 //! collects the headers as text in [`RondoHeaders`]. [`RondoHeaders::request_options`] then parses them together with
 //! the parameters, and fills in the bucket's defaults.
 //!
-//! `RequestOptions` also has the rules by which requests on many keys raise R, such as listings and the reads of a
-//! watch.
+//! Requests on many keys, such as listings, then raise R with a method of `RequestOptions`. With N=3 and R=1:
+//!
+//! | method                  | the request reads from                                                             |
+//! |-------------------------|------------------------------------------------------------------------------------|
+//! | `with_a_majority`       | 2 replicas, or fails                                                               |
+//! | `preferring_a_majority` | 2 replicas in a first attempt (`preferred`), and 1 if that fails                   |
+//! | `for_follower`          | 2 replicas and no fallback if the bucket has a change feed, and otherwise 1        |
 
 use std::time::Duration;
 
@@ -18,7 +23,7 @@ use rondo_storage::store::{Expiration, Ttl, TtlError};
 use crate::problem::{Kind, Problem, excerpt};
 use crate::request::query::Query;
 
-/// The `ttl` of a value that is not to expire, whatever TTL it has had or its bucket gives.
+/// The `ttl` that makes a value never expire. It overrides the value's earlier TTL and the bucket's default.
 pub(crate) const NO_TTL: &str = "none";
 
 /// The `Rondo-…` headers of a request, without `Rondo-Meta-…`, or the fields of a batch line that stand for them. An
@@ -32,7 +37,8 @@ pub(crate) struct RondoHeaders<'a> {
     pub(crate) ttl: Option<&'a str>,
     /// The context token of an earlier response.
     pub(crate) context: Option<&'a str>,
-    /// Whether a context was sent, but is empty.
+    /// Whether a context was sent, but is empty. In a linearizable bucket a context is a condition, so such a write is
+    /// probably unconditional by mistake.
     pub(crate) has_empty_context: bool,
 }
 
@@ -52,8 +58,8 @@ pub(crate) struct RequestOptions {
 }
 
 impl RequestOptions {
-    /// Raises R to at least a majority, so that the result misses no acknowledged write even if the bucket's R is
-    /// lower.
+    /// Raises R to at least a majority, so that the result misses no write that a majority has acknowledged. If the
+    /// bucket's W is counted by site, a majority of the client's site is enough.
     pub(crate) fn with_a_majority(self, bucket: &Bucket) -> Self {
         Self { r: self.r.at_least_quorum(bucket.n, bucket.w), preferred_r: None, ..self }
     }
@@ -62,6 +68,7 @@ impl RequestOptions {
     /// one of its keys would succeed, so the majority is only preferred.
     pub(crate) fn preferring_a_majority(self, bucket: &Bucket) -> Self {
         let raised = self.with_a_majority(bucket);
+        // There is no lower R to fall back to if the bucket is linearizable, or if R is a majority already.
         if bucket.is_linearizable() || raised.r.is_equivalent(self.r, bucket.n) {
             return raised;
         }
@@ -83,6 +90,7 @@ impl RequestOptions {
     /// correct a stale result from a fallback, or a value that is lost with the only replica that has it. So the reads
     /// need a strict majority, and wait for their repairs.
     pub(crate) fn for_follower(self, bucket: &Bucket) -> Self {
+        // The bucket has no change feed.
         if bucket.keep_changes.is_none() {
             return self;
         }
@@ -131,7 +139,7 @@ impl<'a> RondoHeaders<'a> {
         Ok(collected)
     }
 
-    /// Refuses headers that have no meaning for a listing.
+    /// Returns the headers unchanged, or fails if one of them has no meaning for a listing.
     pub(crate) fn of_listing(self) -> Result<Self, Problem> {
         match self.w {
             Some(w) => Err(Problem::parameter("Rondo-W", w, "Rondo-R, Rondo-Quorum and Rondo-Timeout on a listing")),
@@ -139,7 +147,7 @@ impl<'a> RondoHeaders<'a> {
         }
     }
 
-    /// Refuses headers that only a request on a single key can have.
+    /// Returns the headers unchanged, or fails if one of them is only for a request on a single key.
     pub(crate) fn of_many_keys(self) -> Result<Self, Problem> {
         for (name, value) in [("Rondo-Context", self.context), ("Rondo-Ttl", self.ttl)] {
             if let Some(value) = value {
@@ -166,7 +174,7 @@ impl<'a> RondoHeaders<'a> {
         let quorum = match sent_quorum.parse(parse_quorum_kind, PartialEq::eq)? {
             _ if bucket.is_linearizable() => QuorumKind::Strict,
             Some(kind) => kind,
-            // `strong` relies on R + W > N, which holds only among the replicas, and not if fallbacks count.
+            // The level `strong` relies on R + W > N, so that reads and writes overlap. With fallbacks they may not.
             None if r.is_strong || w.is_strong => QuorumKind::Strict,
             None => bucket.quorum,
         };
@@ -175,7 +183,7 @@ impl<'a> RondoHeaders<'a> {
         let timeout = sent_timeout.parse(|text| parse_timeout(text, limits.timeout_max_ms), PartialEq::eq)?;
         let timeout = timeout.unwrap_or(Duration::from_millis(limits.timeout_default_ms));
 
-        // An explicit `none` overrides the bucket's TTL too.
+        // The bucket's TTL applies only if the client has sent no TTL. The word `none` parses as `Some(None)`.
         let sent_ttl = SentOption::new("Rondo-Ttl", self.ttl, "ttl", query);
         let ttl = sent_ttl.parse(parse_ttl, PartialEq::eq)?.unwrap_or(bucket.ttl);
 

@@ -1,7 +1,12 @@
 //! Sends the records of a load to the cluster, and sums up the results.
 //!
-//! A thread reads the records and queues them. `bulk/sender.rs` spreads them over *lanes*, each of which has one batch
-//! in flight, and calls back here to store each batch.
+//! A thread reads the records and queues them. `in_batches` spreads them over *lanes*, each of which has one batch in
+//! flight, and calls `write_batch` to store each batch. `Lines` is the iterator over the file's records.
+//!
+//! A record's `kind` says what its field `value` holds:
+//!
+//! - `Value`: only a JSON value, such as `{"age":30}`. This file builds a `put` line of a batch around it.
+//! - `Operation`: a whole `put` line, which can also have a bucket, metadata and an expiry time.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -91,6 +96,7 @@ pub(crate) async fn send(
     let tally = RefCell::new(Tally { summary: Summary::default(), progress });
 
     let w = options.w.as_deref();
+    // `in_batches` runs `feed` once to fill its queue, and returns its result. It runs `write` for each batch.
     let feed = async |queue| read_in_thread(lines, queue).await;
     let write = async |lane: &Lane, records: Vec<Record>| write_batch(lane, &records, bucket, w, &tally).await;
     let result = in_batches(&nodes, feed, write).await;
@@ -187,8 +193,8 @@ async fn store(
     bucket: &str,
     w: Option<&str>,
 ) -> Result<Vec<Result<Outcome, Error>>, Error> {
-    // A large value is sent as a plain PUT. A batch line is longer than its value, so it could exceed the size limit of
-    // a node or a proxy although the value fits. A record of this size is always alone in its batch.
+    // Rare: a large value is sent as a plain PUT. A batch line is longer than its value, so it could exceed the limit
+    // of a node or a proxy although the value fits. A record of this size is always alone in its batch.
     if let [Record { kind: RecordKind::Value, key, value, .. }] = records
         && value.len() as u64 > BATCH_BYTES_MAX
     {
@@ -208,8 +214,8 @@ async fn store(
 
 fn outcome_of_line(result: Result<Entry, Error>) -> Result<Outcome, Error> {
     match result {
-        // A node reports an expired put in two ways. If the key has no value, it stores nothing and responds with
-        // success, but without a context. Otherwise it responds with the error below.
+        // A record from a dump can have expired since. A node reports that in two ways. If the key has no value, the
+        // node stores nothing and responds with success, but without a context. Otherwise it sends the error below.
         Ok(entry) if entry.version.context.is_none() => Ok(Outcome::Expired),
         Ok(_) => Ok(Outcome::Stored),
         Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(Outcome::Expired),
@@ -220,7 +226,7 @@ fn outcome_of_line(result: Result<Entry, Error>) -> Result<Outcome, Error> {
 /// Returns the line of a batch that stores a record byte for byte.
 fn batch_line(record: &Record, bucket: &str) -> Bytes {
     if record.kind == RecordKind::Operation {
-        // The record is already a whole `put` line. The other kind has only a JSON value.
+        // The record is already a whole `put` line.
         return record.value.clone();
     }
 
@@ -228,7 +234,8 @@ fn batch_line(record: &Record, bucket: &str) -> Bytes {
     let key = json_string(&record.key);
     let json = String::from_utf8_lossy(&record.value);
 
-    // The field `value` cannot contain a line feed, and loses the white space around it. Such JSON is sent as text.
+    // In the line's field `value`, a line feed would end the line, and white space around the JSON would be lost. Such
+    // JSON is sent as a string in the field `text` instead.
     let line = if json.contains('\n') || json.trim_ascii() != json {
         let text = json_string(&json);
         format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"text":{text},"content_type":"application/json"}}"#)

@@ -3,8 +3,11 @@
 //! A GET with `field` returns one field of the value. A GET with `conflicts` also returns a document's *conflicts*:
 //! where concurrent writes have set a field to different values, the document shows one and keeps the others.
 //!
-//! A document's *context token*, the string in `Rondo-Context`, also records the *seen fields*, which tell a later
-//! write which fields its client has seen.
+//! ```text
+//! stored         {"city":"Oslo","age":30}      a concurrent write has set "city" to "Rome"
+//! field /age     30
+//! conflicts      {"value":{"city":"Oslo","age":30},"conflicts":{"/city":[…]}}
+//! ```
 //!
 //! Finding fields and conflicts takes time in proportion to the JSON, so `aside` moves the work to another thread if
 //! the value is large.
@@ -26,6 +29,8 @@ pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflict
 
 /// Replaces the value of `version` in `object` with the JSON that the client has asked for: the requested field, or the
 /// value together with its conflicts. The caller then replies as if this were the stored value.
+///
+/// `object` is the result of the read, so nothing changes on disk. `version` is a copy of one of its versions.
 pub(crate) async fn narrow(
     state: &HttpState,
     request: &ObjectRequest,
@@ -34,15 +39,18 @@ pub(crate) async fn narrow(
 ) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &request.document;
     let dot = version.dot;
-    // A version's name is the dot by which clients know it, and from which its ETag is made.
+    // The ETag is made from the dot under which the version was first written, its `name`. That differs from `dot` only
+    // if a later leader of a linearizable key has written the version again.
     let version_name = version.name();
     let value = version.value.unwrap_or_default();
 
     let bytes = value.len();
     let field = field.clone();
+    // `field` is a JSON Pointer, split into names. If it is empty, it selects the whole value.
     let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
 
     let Some(part) = aside(bytes, select).await? else {
+        // The field does not exist. The error still has a context, for the client's next write.
         let (_, token) = conflicts_and_token(state, request, Box::new(object.clone())).await;
         return Err(no_such_field(token, ETag::of([version_name])));
     };
@@ -129,6 +137,9 @@ fn conflict_member(pointer: &str, values: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Returns the number of the object's conflicts, and the context token for a client that has read the object.
+///
+/// The *token* is the string in `Rondo-Context`. For a document, it also has the *seen fields*: hashes of the values
+/// that the client has read. If the client PUTs the document back, they show which fields it has changed.
 pub(super) async fn conflicts_and_token(
     state: &HttpState,
     request: &ObjectRequest,

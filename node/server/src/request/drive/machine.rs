@@ -4,7 +4,10 @@
 //! the same name, and the methods with a default body are those that only some machines need.
 //!
 //! There are three machines: `Write`, `Read`, and `SettledRead`, a read that responds only once R replicas have what it
-//! returns. A *wake-up* is the event that a machine gets when a timer that it has set expires.
+//! returns. Only `Write` and `Read` override any of the defaults.
+//!
+//! A machine sets timers, for example to stop waiting for a node. The event for an expired timer is a *wake-up*. Just
+//! before a wake-up, the driver passes in what it has learnt meanwhile, so that the machine decides on current facts.
 
 use rondo_coordinator::get::{Read, SettledRead};
 use rondo_coordinator::pace::ReplicaTimings;
@@ -27,12 +30,13 @@ pub(super) trait Machine: Send + 'static {
     /// The epoch of the topology for which the request was planned. Every operation on a replica carries it.
     fn planned(&self) -> Epoch;
 
-    /// Records that the client has disconnected before it had its response.
+    /// Records that the client has disconnected before it had its response. Reads ignore this.
     fn abandon(&mut self);
 
-    /// Gives a late node more time if the other replicas would be no quicker. `ReplicaTimings` tells how long each of
-    /// them currently takes. It is called before each wake-up, and before each reply which says that the sender may
-    /// have hit the deadline.
+    /// For a write that was forwarded to a replica which is late: compares that replica with the others, and gives it
+    /// more time if they would be no quicker. `ReplicaTimings` tells how long each currently takes.
+    ///
+    /// It is called before each wake-up, and before each reply which may mean that the replica ran out of time.
     fn compare(&mut self, _: ReplicaTimings<'_>, _: Now) {}
 
     /// Checks in the newest view whether the awaited nodes have *stalled*, that is, stopped responding altogether. It
@@ -49,19 +53,21 @@ pub(super) trait Machine: Send + 'static {
     /// this node is drained.
     fn notice_drain(&mut self) {}
 
-    /// Whether this is a conditional write in progress. Conditional writes of the same key on other nodes must wait for
-    /// it.
+    /// Whether this is a conditional write whose condition this node is still evaluating. Other nodes that evaluate a
+    /// condition on the same key must wait until then.
     fn is_evaluating(&self) -> bool {
         false
     }
 
-    /// Whether this read serves to evaluate the condition of a write. The replicas are then told so, in order that they
-    /// can name this node to other nodes that evaluate a condition on the key.
+    /// Whether this read fetches the value against which a write's condition is evaluated. If so, the driver marks its
+    /// requests, and each replica names the other nodes that have read the key for a condition. That is how two such
+    /// nodes learn of each other.
     fn reads_for_condition(&self) -> bool {
         false
     }
 
-    /// Returns the response for the client, if that is what the action is. Returns any other action as the error.
+    /// Picks out the action that responds to the client. The outer `Ok` has that response, which may be a `Failure`.
+    /// The outer `Err` is no error: it hands back any other action, for the driver to carry out.
     #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
     fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
 }

@@ -2,27 +2,37 @@
 //! (docs/internals/watches.md#the-change-feed).
 //!
 //! Every event has an *id*, which a client sends back to resume. Every change has a *stamp*, a time in µs from the node
-//! that stored it. Without a change feed, an id is simply a stamp. With one, the id encodes a [`ChangePosition`], and
-//! is valid only in the *period* for which the feed has been running:
+//! that stored it. Without a change feed, an id is simply a stamp. With one, there are three types:
+//!
+//! - [`ChangePosition`]: a *point* between two changes of the feed. An id is a point that is encoded as one number.
+//! - [`Cursor`]: a second, later point. A client has one only while its id lags, because a replica is away.
+//! - `WatchPosition`: the id and the optional cursor. Released clients accept only a number as the id, so they get the
+//!   whole position in the separate field `resume`.
+//!
+//! An id is valid only in one *period* of the feed. A period begins when the feed is turned on, and again whenever it
+//! starts afresh, as after a change of the bucket's mode. Its start, `began_us`, serves as a check in the id:
 //!
 //! ```text
-//! id = stamp * 1000 + (start of the period in µs) % 1000 + tie number
+//! id = stamp * 1000 + began_us % 1000 + tie number
 //! ```
 //!
-//! The *tie number* is 0, unless the point lies between several changes that have the same stamp. Released clients
-//! accept only a number as the id, so anything more goes into a [`Cursor`], which they get in the field `resume`.
+//! The *tie number* is 0, except in the rare case that the point lies between changes with the same stamp. Say
+//! `began_us` ends in 250, and the keys `a` and `b` have both changed with stamp 8:
 //!
-//! A period begins when the feed is turned on, and again whenever it starts afresh, as after a change of the bucket's
-//! mode. For example, if the period began at a time that ends in 250, the point after stamp 7 has the id 7250. The
-//! point between two changes that both have stamp 8 has the tie number 1, and so the id 7251.
+//! ```text
+//! point               stamp  passed  tied   tie number   id
+//! before a            7      0       0      0            7250
+//! between a and b     7      1       2      1            7251
+//! after b             8      0       0      0            8250
+//! ```
 
 use std::fmt;
 use std::str::FromStr;
 
 /// The factor for the stamp in an id of a change feed.
 ///
-/// It makes such ids far larger than the plain stamps of a watch without a feed, so the two are never confused. And
-/// because the last digits depend on the period, most ids from another period or cluster are rejected.
+/// It makes such ids far larger than the plain stamps of a watch without a feed, so the two are never confused. Only 16
+/// of the 1,000 possible endings are valid in a period, so most ids from another period or cluster are rejected.
 const ID_SCALE: u64 = 1_000;
 /// No stamp reaches this before the year 5000, and the ids of change feeds have been above it since 1973.
 const FEED_ID_MIN: u64 = 100_000_000_000_000_000;
@@ -37,7 +47,7 @@ pub(super) struct ChangePosition {
     pub(super) stamp: u64,
     /// How many changes of the next stamp (`stamp + 1`) also come before the point.
     passed: u16,
-    /// How many changes the next stamp had. It is 0 if `passed` is.
+    /// How many changes the next stamp had in all, when the point was made. It is 0 if `passed` is 0.
     tied: u16,
 }
 
@@ -47,7 +57,8 @@ impl ChangePosition {
         Self { stamp, passed: 0, tied: 0 }
     }
 
-    /// The point before the change with this index, among the `tied` ones of a stamp.
+    /// The point before one change. `tied` is the number of changes with its stamp, and `index` is its place among
+    /// them, from 0.
     pub(super) fn before(stamp: u64, index: usize, tied: usize) -> Self {
         let before_all = Self::after(stamp.saturating_sub(1));
         match (u16::try_from(index), u16::try_from(tied)) {
@@ -56,8 +67,8 @@ impl ChangePosition {
         }
     }
 
-    /// Whether a client that resumes from this point already has the change with this index, among the `tied` ones of a
-    /// stamp.
+    /// Whether this point lies among the changes of `stamp`, and after the one with this index, so that a resuming
+    /// client has that change already. It is false for any other stamp, even an earlier one.
     pub(super) fn skips(self, stamp: u64, index: usize, tied: usize) -> bool {
         let is_next_stamp = stamp.checked_sub(1) == Some(self.stamp);
 
@@ -88,7 +99,7 @@ impl ChangePosition {
 }
 
 /// The pairs of `passed` and `tied`, in the order of their tie numbers: (0, 0), (1, 2), (1, 3), (2, 3), (1, 4) and so
-/// on. Release 0.3.0 has only the first.
+/// on. This lets one small number stand for both. Release 0.3.0 has only the first pair.
 fn ties() -> impl Iterator<Item = (u16, u16)> {
     let between_changes = (2..=TIED_MAX).flat_map(|tied| (1..tied).map(move |passed| (passed, tied)));
     std::iter::once((0, 0)).chain(between_changes)
@@ -96,11 +107,13 @@ fn ties() -> impl Iterator<Item = (u16, u16)> {
 
 /// The exact point that a client has reached in the changes of the members that were responding.
 ///
-/// While a replica is away, the id stays behind this point, because that replica may have earlier changes.
+/// Say a replica goes away at stamp 470, and the client has since got changes up to 500. Its id stays at 470, because
+/// that replica may have changes from in between. Its cursor is at 500. If the same members respond when the client
+/// resumes, it continues from 500, and otherwise from 470.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     pub(super) point: ChangePosition,
-    /// A hash of those members. Other members may have changes before the point that the client lacks.
+    /// A hash of the set of members that were responding. It is not a count.
     pub(super) members: u64,
 }
 
@@ -118,7 +131,7 @@ impl WatchPosition {
         Self { id, cursor: None }
     }
 
-    /// The position of the same client once it has got another id. The cursor is dropped if the id has passed it.
+    /// The position of the same client once it has got another id. The cursor is dropped if the id's stamp is later.
     #[must_use]
     pub fn with_id(self, id: u64) -> Self {
         Self { id, cursor: self.cursor.filter(|cursor| cursor.point.stamp >= id / ID_SCALE) }
@@ -129,7 +142,7 @@ impl WatchPosition {
         self.id >= FEED_ID_MIN
     }
 
-    /// Whether a client gets fewer repeated events from this position than from its id alone.
+    /// Whether it has a cursor, so that a client may get fewer repeated events than from its id alone.
     pub fn is_beyond_id(&self) -> bool {
         self.cursor.is_some()
     }
