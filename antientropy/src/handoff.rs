@@ -2,8 +2,21 @@
 //!
 //! The node that a hint is kept for is its *target*. A *pass* goes through all hints of one target: it reads a page of
 //! them from the store, sends each hint, and removes those that were acknowledged. New hints, and hints that failed,
-//! are left to the next pass. The *window* is the number of hints that may be in flight to a target at once. A target
-//! is *far* if its measured round trip is long, as it is to another region.
+//! are left to the next pass. For example, with 300 hints for n2:
+//!
+//! ```text
+//! Resting    n2 is back, so a pass begins
+//! Reading    the first page has 256 hints
+//! Sending    8 are sent at once; each acknowledgement removes a hint, and lets more be sent
+//! Reading    begins once all 256 have been sent, while the last of them are still in flight
+//! Sending    the other 44
+//! Resting    begins once every hint has its result, and every removal is on disk
+//! ```
+//!
+//! A hint's *receiver* is almost always its target. Only if the target is away for good or for too long does the hint
+//! go to another replica of its key. A node is *far* if its round trip is long, as it is to another region.
+//!
+//! `now`, `until` and the fields that end in `_at` or `_until` are instants on the node's monotonic clock.
 //!
 //! [`Handoff`] only decides. The server calls [`Handoff::begin_due`] regularly, carries out the returned [`Action`]s,
 //! and reports the result of each.
@@ -160,6 +173,8 @@ struct Delivery {
     in_flight_bytes: usize,
     /// The number of hints that are acknowledged and not removed yet.
     removing: usize,
+    /// The number of hints that may be in flight at once. It grows by one with each quick response, and is halved after
+    /// a slow or busy one.
     window: usize,
     /// When the window was last reduced. Slow responses to hints that were sent earlier do not reduce it again.
     narrowed_at: Duration,
@@ -203,6 +218,7 @@ impl Handoff {
     /// Starts the deliveries that are due. `targets` lists the nodes that hints are kept for, each with where its hints
     /// can be sent now. Must be called often, and immediately when a node comes back.
     pub fn begin_due(&mut self, targets: &[(NodeId, DeliveryRoute)], now: Duration) -> Vec<Action> {
+        // Forget the targets that have no hints left, unless their pass is still running.
         self.deliveries.retain(|target, delivery| {
             let has_hints = targets.iter().any(|(listed, _)| listed == target);
             has_hints || !delivery.is_resting()
@@ -344,6 +360,7 @@ impl Delivery {
             return;
         }
 
+        // All hints of this page have been sent or dropped from the queue. A pass that cannot continue reads no more.
         if let Some(after) = next.take()
             && self.can_continue()
         {
@@ -367,12 +384,14 @@ impl Delivery {
         let pause = if self.failed {
             self.backoff.next_pause()
         } else if self.delivered > 0 {
+            // The usual case. The next pass looks for hints that were added meanwhile.
             Duration::ZERO
         } else if self.route == DeliveryRoute::Target {
-            // Nothing was sent although the target is reachable. Either its hints are not readable yet, or the target
-            // was away while the page was read.
+            // Rare: nothing was sent although the target is reachable. Either its hints are not readable yet, or the
+            // target was away while the page was read.
             self.backoff.next_pause()
         } else {
+            // The target is away, and no hint could go to another replica.
             IDLE_PAUSE
         };
 

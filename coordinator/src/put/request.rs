@@ -2,6 +2,9 @@
 //!
 //! The HTTP server builds a [`WriteRequest`] from a client's request. A node that may not coordinate the write sends it
 //! on as a [`ForwardedWrite`], which the receiver turns back into a `WriteRequest`.
+//!
+//! `Now` is an alias of `Duration`. Here `now`, `deadline` and the names that end in `_until` are instants on this
+//! node's monotonic clock. All other values of that type are lengths of time.
 
 use rondo_ring::FirstN;
 use rondo_storage::Key;
@@ -23,7 +26,8 @@ pub struct WriteRequest {
     pub key: Key,
     /// The new value, or a delete.
     pub change: Change,
-    /// The N with which the bucket was created. After a resize, the current N is in the topology.
+    /// The N with which the bucket was created. It is not the N in force if the bucket has been resized since, which
+    /// the topology records.
     pub n: FirstN,
     /// W of the request.
     pub w: ConsistencyLevel,
@@ -33,12 +37,15 @@ pub struct WriteRequest {
     pub deadline: Now,
     /// The sender of the request.
     pub origin: Origin,
-    /// What decides where the write is coordinated, such as the node that the client has asked.
+    /// The facts by which a coordinator is chosen, such as the node that the client has asked. They are not sent with a
+    /// forwarded write: each node fills them in for itself.
     pub locality: Locality,
 }
 
 impl WriteRequest {
-    /// Adapts the request to the N that its bucket has now. An empty bucket can get another N at any time.
+    /// Replaces the request's `n` with the one in this node's catalogue. The numbers rarely differ: only if the bucket
+    /// was given another N while it was empty. A W that is a number then becomes a word, such as `quorum`, that suits
+    /// any N.
     pub fn follow_n(&mut self, n: FirstN) {
         self.w = self.w.translate(self.n.n(), n.n());
         self.n = n;
@@ -49,6 +56,9 @@ impl ForwardedWrite {
     /// Turns a forwarded write into the request that this node coordinates. `age` is the time since the write was sent,
     /// as far as this node knows. The deadline is a little before the client's, so that this node's report of a failure
     /// arrives in time.
+    ///
+    /// For example, a write was sent 30 ms ago with 1,000 ms remaining, and must begin within 200 ms. This node must
+    /// begin in the next 170 ms, and its deadline is in 970 - 20 = 950 ms.
     ///
     /// # Errors
     /// [`Refusal::Expired`] if it is too late to begin. Nothing was done.
@@ -63,8 +73,9 @@ impl ForwardedWrite {
         let Self { key, change, n, w, quorum, is_first, .. } = self;
 
         let begin_until = now + time_to_begin;
-        // Until `exclusive_until`, no other node carries out the same request. It is zero if the sender has asked
-        // another replica before, because that replica may already be doing so.
+        // Until `exclusive_until`, no other node carries out the same request. That can be promised only to the first
+        // replica that the sender asks (`is_first`). Otherwise an earlier replica may still be at work, and zero stands
+        // for an instant in the past.
         let exclusive_until = if is_first { begin_until } else { Now::ZERO };
         let origin = Origin::Peer { exclusive_until, begin_until };
 

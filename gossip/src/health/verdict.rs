@@ -2,9 +2,20 @@
 //! told.
 //!
 //! At the end of each check, the health monitor collects the results of its rules in a [`NodeCondition`]. Two things
-//! follow from it. The [`Cause`] makes the node step down at once. The [`Finding`]s appear in the status, where a node
-//! that is merely slow is reported only after a few seconds. So a node that cannot write for five seconds always has a
-//! finding (G28).
+//! follow from it: a [`Cause`], which makes the node *step down* and leave the coordination of writes to other
+//! replicas, and the [`Finding`]s, which appear in the status.
+//!
+//! ```text
+//! condition                             steps down    finding
+//! disk full, failed or hung; isolated   at once       at once
+//! disk far slower than the peers'       at once       after 4 s
+//! asked by a peer to step down          at once       after 4 s
+//! disk slow by the absolute limit       no            at once
+//! process keeps stalling                no            at once
+//! ```
+//!
+//! In this file, "cannot write" covers the first three rows, although a merely slow node still stores writes as a
+//! replica. A node that cannot write for five seconds always has a finding (G28).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -122,7 +133,7 @@ pub(super) struct NodeCondition {
     pub(super) slow_sync_time: Option<Duration>,
     /// The percentage of the time in which the process does not run, if it keeps stalling. This is only reported.
     pub(super) stalled_percent: Option<u8>,
-    /// The nodes whose network loses large packets.
+    /// The nodes whose network loses large packets. An isolated node is in this list itself.
     pub(super) blamed_for_paths: Vec<NodeId>,
 }
 
@@ -151,7 +162,8 @@ impl NodeCondition {
         None
     }
 
-    /// Whether this node is *stuck*: it gets no write done in time, so that even a slow peer is the better choice.
+    /// Whether this node is *stuck*: it gets no write done in time. That is worse than stepping down, because even a
+    /// slow peer is then the better choice.
     pub(super) fn is_stuck(&self) -> bool {
         match self.cannot_write() {
             Some(Cause::FullDisk | Cause::FailedDisk | Cause::HungDisk | Cause::Isolated) => true,
@@ -220,7 +232,7 @@ impl NodeCondition {
 /// after [`REPORT_AFTER`]. It outlasts its cause by [`REPORT_LASTS`], so that it does not flap.
 #[derive(Debug, Default)]
 pub(super) struct StepDownReport {
-    /// Since when the node has been unable to write, for whatever causes.
+    /// The instant since which the node has been unable to write, for whatever causes. `None` while it can write.
     unable_since: Option<Duration>,
     /// The finding that is being reported, and when it was last true.
     reported: Option<(Finding, Duration)>,

@@ -1,7 +1,13 @@
 //! Builds a *line*, one operation of a batch or a transaction as a line of JSON, and interprets its result.
 //!
-//! A line comes from a typed call such as `client.put(…)`, or from the caller's own JSON. The response has a line with
-//! each result, which is parsed as a `Stored`.
+//! A line comes from a typed call such as `client.put(…)`, or from the caller's own JSON. For example:
+//!
+//! ```text
+//! {"op":"get","bucket":"carts","key":"ann"}
+//! ```
+//!
+//! The response has a line with each result, which is parsed as a `Stored`. Despite the name, that can also be a read
+//! or a failure: it has an HTTP `status`, and an `error` if the operation has failed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,6 +26,8 @@ use crate::idempotency::KEY_HEADER;
 use crate::{Call, Entry, Error, ErrorKind, Result};
 
 /// An operation of a batch or of a transaction. Each [`Call`] converts into one.
+///
+/// Building one never fails. An invalid operation keeps its error until it is sent or `checked`.
 #[derive(Debug)]
 pub struct BatchLine(pub(super) Result<Line>);
 
@@ -32,8 +40,9 @@ pub(super) struct Line {
     /// The hash of the line's key on the ring. The client also uses it to find lines on the same key.
     pub(super) token: Token,
 
-    /// Whether the line deletes a key on the condition that it has no value. Nodes reject that condition on a delete,
-    /// so the line has an `if_match` that always fails. A 412 without an ETag then confirms the absence.
+    /// Rare: the line deletes or renews a key on the condition that it has no value. That would change nothing, so
+    /// nodes reject such a condition. The line instead has an `if_match` that no value can meet, and always gets a 412.
+    /// If that has no ETag, the key has no value, and the call counts as a success.
     pub(super) only_confirms_absence: bool,
 }
 
@@ -147,7 +156,7 @@ impl Line {
         serde_json::from_slice(&self.text).map_err(Error::invalid)
     }
 
-    /// Interprets the line of a response that belongs to this line. Returns `None` if that has no valid status.
+    /// Converts this line's result to an entry or an error. Returns `None` if the result has no valid HTTP status.
     pub(super) fn interpret_result(&self, mut stored: Stored) -> Option<Result<Entry>> {
         let status = StatusCode::from_u16(stored.status).ok()?;
         if status.is_success() {

@@ -2,12 +2,17 @@
 //!
 //! Nothing is counted until a client asks, so a write costs nothing extra. The node that was asked then requests a
 //! *count* from every member, and adds the counts up ([`UsageCounter::of_cluster`]). Each member counts the partitions
-//! that it *leads*, which are those whose first live replica it is. So every partition is counted once.
+//! that it *leads*, which here means only that it is their first live replica. So every partition is counted once.
+//!
+//! For example, n1 and n2 count 64 of 192 partitions each, and find 1,000 keys together. n3 does not respond. The
+//! result is scaled to 1,500 keys, and marked as incomplete.
+//!
+//! The submodules read the disk:
 //!
 //! - `count` reads the rows for one count, and estimates the rest if there are too many.
-//! - `survey` makes better estimates for grouped buckets, whose keys do not spread evenly over partitions. A *survey*
-//!   samples the first rows of every small slice of the ring. It also runs from time to time, to find groups that are
-//!   far too large.
+//! - `survey` samples the first rows of every small slice of the ring. That gives better estimates for grouped buckets,
+//!   whose keys do not spread evenly over partitions. Each count begins with such a *survey*. Surveys also run alone
+//!   (`survey_if_due`), to find groups that are far too large.
 //! - `largest` names the largest buckets while a disk is almost full.
 //! - [`quotas`] measures the buckets with a quota. They are the only ones that are measured all the time.
 
@@ -89,8 +94,8 @@ pub(crate) struct NodeUsage {
 }
 
 impl NodeUsage {
-    /// Encodes the struct, and then a list with each bucket's `stored`, the bytes that count towards a quota. Release
-    /// 0.4.0 does not know that field, and ignores the list.
+    /// Encodes the struct, and then a list with each bucket's `stored`, the bytes that count towards a quota. Serde
+    /// skips that field in `BucketUsage`, because release 0.4.0 does not know it. That release ignores the list.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let stored = Vec::from_iter(self.buckets.values().map(|usage| usage.stored));
         encode(&(self, stored))
@@ -138,19 +143,20 @@ pub struct UsageCounter {
 #[derive(Debug, Default)]
 struct LastSurvey {
     large_groups: Vec<GroupUsage>,
-    /// When the next survey is due. It is `Now::MAX` while a background survey runs.
+    /// When the next survey is due, on the monotonic clock. `survey_if_due` sets it to `Now::MAX` until its survey has
+    /// ended, so that it starts no second one.
     next_at: Now,
 }
 
 /// The last count of this node.
 #[derive(Debug)]
 struct LastCount {
-    /// `None` if it failed.
+    /// `None` before the first count, and if the last one failed.
     usage: Option<NodeUsage>,
     began: Now,
     /// Until this time, requests get `usage` instead of a new count.
     reused_until: Now,
-    /// The partition with which the next count begins.
+    /// The partition with which the next count begins. A count may stop at its limits before it has read them all.
     next_partition: PartitionId,
 }
 
@@ -312,8 +318,8 @@ impl UsageCounter {
         let buckets_with_properties = self.properties.all().into_iter().map(|(name, _)| name);
         let mut usage = ClusterUsage::sum(counts, view.partitions(), buckets_with_properties);
 
-        // If a partition's first replicas are down, a later one counts it. That node does not have the keys of buckets
-        // whose N is so small that all their replicas are down.
+        // Rare: all replicas of a bucket with a small N are down. Say a partition's replicas are A, B and C, and A is
+        // down. B then counts the partition, but lacks the keys of a bucket with N = 1.
         let n_min = self.properties.n_min();
         let has_no_live_replica = |partition| view.placement_of(partition, n_min).read_set().iter().all(is_down);
         if view.partitions().all().any(has_no_live_replica) {

@@ -8,8 +8,19 @@
 //! survey comes afterwards, and drained members count as stopped. So if two members try at once, at least one sees the
 //! other, and steps back. This is a *collision*.
 //!
-//! Until all checks have passed, the drain is *provisional*: it ends by itself a few seconds after the last request.
-//! A caller that gives up therefore leaves no member drained.
+//! `drain_if_safe` takes these steps, and returns a reason to wait as soon as one fails:
+//!
+//! 1. A survey, to see whether the others could spare the member.
+//! 2. A *provisional* drain, which ends by itself a few seconds after the last request. A caller that gives up
+//!    therefore leaves no member drained.
+//! 3. A second survey, to detect a collision.
+//! 4. The handover.
+//! 5. A last survey, with a stricter rule.
+//! 6. A lasting drain.
+//!
+//! The two rules have similar names. `reason_to_keep_serving` (steps 1 and 3) checks that the other members could form
+//! every quorum, and take the handover. `reason_to_wait` (step 5) checks the same, but does not count a replica for
+//! reads if it is *behind*, that is, lacks writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,8 +76,7 @@ impl Service {
         let overview = self.overview();
         let drain = |is_drained| Drain { node: node.0, is_drained, by: by.into() };
 
-        // The first survey avoids a needless drain of a member that clearly has to wait. It ignores replicas that are
-        // behind.
+        // Step 1 avoids a needless drain of a member that clearly has to wait.
         let (view, survey) = self.survey().await?;
         if let Some(reason) = self.observer().reason_to_keep_serving(&view, &survey, node) {
             return Err(reason);
@@ -74,9 +84,10 @@ impl Service {
         // A drain from before this call is not undone after a collision.
         let was_drained = survey.is_drained(node);
 
+        // Step 2.
         overview.set_drained_provisionally(&view, drain(true)).await.ok_or(NOT_RESPONDING)?;
 
-        // The second survey detects a collision with another member that was drained at the same time.
+        // Step 3: another member may have been drained at the same time. If so, end the drain again.
         let (view, survey) = self.survey().await?;
         if let Some(collision) = self.observer().reason_to_keep_serving(&view, &survey, node) {
             if !was_drained {
@@ -86,10 +97,11 @@ impl Service {
             return Err(collision);
         }
 
+        // Step 4.
         let copies = self.await_handover(node, by).await?;
 
-        // The last survey also counts replicas that are behind. Earlier surveys cannot, because such a replica may
-        // never catch up while the member's clients keep writing.
+        // Step 5 also considers replicas that are behind. Earlier surveys must not wait for those, because such a
+        // replica may never catch up while the member's clients keep writing.
         let (view, survey) = self.survey().await?;
         if let Some(reason) = self.observer().reason_to_wait(&view, &survey, node) {
             return Err(reason);
@@ -98,6 +110,7 @@ impl Service {
             return Err("it has not confirmed that it is drained".into());
         }
 
+        // Step 6.
         let is_confirmed = overview.set_drained(&view, drain(true)).await;
         if !is_confirmed {
             return Err(NOT_RESPONDING.into());
@@ -166,7 +179,8 @@ fn what_is_left(view: &View, handover: Handover) -> Option<String> {
     match handover {
         Handover::Starting => Some("it is checking its disk".into()),
         Handover::Hints { target } => Some(format!("it is delivering its hints for {}", name_of(view, NodeId(target)))),
-        // A late write has missed a change of its bucket's mode, and is moved to a special bucket.
+        // Rare: a *late write* was acknowledged by a node that had missed a change of its bucket's mode. It is kept in
+        // a special bucket meanwhile.
         Handover::LateWrites => Some("it has late writes that are not in their bucket yet".into()),
         Handover::Partitions { left } => {
             Some(format!("it is copying {} to other replicas", counted(left, "partition", "partitions")))

@@ -41,6 +41,7 @@ pub(super) enum Outcome {
 /// Which of the key's current versions a write replaces.
 #[derive(Clone, Copy)]
 pub(super) enum Replacing<'a> {
+    /// All of them.
     Everything,
 
     /// The versions that this context covers.
@@ -54,7 +55,8 @@ pub(super) enum Replacing<'a> {
     },
 }
 
-/// Encodes the line that writes one version of a key.
+/// Encodes the line that writes one version of a key. It begins like `{"op":"put","bucket":"carts","key":"ann",`, and
+/// ends with the version's value and metadata.
 pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing: Replacing<'_>) -> Bytes {
     let mut out = vec![b'{'];
     push_field(&mut out, "op", "put");
@@ -77,16 +79,18 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing:
         WriteMode::Eventual(w) => {
             push_field(&mut out, "w", &w.to_string());
 
-            // The bucket's own R may exceed the number of nodes in this cluster.
+            // R is set too, because the bucket's own R may exceed the number of nodes in this cluster.
             push_field(&mut out, "r", "quorum");
         }
-        // In a linearizable bucket, this mode writes only keys without a value, so a client that writes first wins.
+        // The two `…Registers` modes are for linearizable buckets, which need no W. This one writes only keys without a
+        // value, so a client that writes first wins.
         WriteMode::CreateRegisters => push_field(&mut out, "if_none_match", "*"),
         WriteMode::OverwriteRegisters | WriteMode::NothingToWrite => {}
     }
 
-    // `properties.during` are the bucket's properties while the restore runs. With `BlindPut::Sibling`, a write without
-    // a context would become a sibling of the current versions. A line with a list of `siblings` replaces them instead.
+    // `Replacing::Everything` sends no context. In a bucket with `BlindPut::Sibling`, such a put would be added beside
+    // the current versions. A put with a list of `siblings` replaces them, so the version is wrapped in one.
+    // `properties.during` are the bucket's properties while the restore runs.
     let is_blind = matches!(replacing, Replacing::Everything);
     if is_blind && bucket.properties.during.blind_put == BlindPut::Sibling {
         out.extend_from_slice(b"\"siblings\":[{");

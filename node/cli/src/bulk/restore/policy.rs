@@ -17,6 +17,9 @@
 //! no trace                  Add         Add        Withheld, or Add with --missing
 //! ```
 //!
+//! `Add` and `Replace` write the saved value. The others leave the key alone: it has that value already (`Known`), has
+//! a change that must be kept (`Diverged`), or may have been deleted on purpose (`Withheld`).
+//!
 //! The times come from `CurrentKey::last_write`. It is `Unknown` if the cluster has no trace of the key, because it
 //! never had it or has reaped its tombstone. It is `NotReported` if the node's response lacks that information.
 //!
@@ -114,7 +117,8 @@ impl Policy {
         None
     }
 
-    /// The policy for one bucket. `is_lost` says whether the bucket has lost keys, and has rejected clients since.
+    /// The policy for one bucket. `is_lost` is true for a linearizable bucket of which some keys lost a majority of
+    /// their replicas in `rondo recover`. Such a bucket has rejected all clients since.
     pub(super) fn for_bucket(args: &RestoreArgs, is_lost: bool, properties: &Bucket) -> Self {
         if let Some(requested) = Self::requested(args) {
             return requested;
@@ -157,6 +161,7 @@ impl Policy {
             // An undo also compares expiry times, so it has its own rule for equal values.
             Self::Undo(undo) => undo.decide(saved, current),
 
+            // `equals` compares values and metadata, but not expiry times.
             _ if current.equals(&saved.versions) => Decision::Known,
             Self::Overwrite | Self::Missing if current.versions.is_empty() => Decision::Add,
             Self::Overwrite => Decision::Replace,
@@ -198,7 +203,9 @@ impl Undo {
             return if current.equals(&saved.versions) { Decision::Known } else { Decision::Diverged };
         }
 
-        // The saved value may itself be one of the writes to undo.
+        // From here on, the last write is in the window, or its time is unknown.
+        //
+        // A saved value that is not from before the window may itself be one of the writes to undo.
         if saved_us >= window_start_us {
             return Decision::TooLate;
         }
@@ -236,7 +243,8 @@ fn latest_expiry(versions: &[Sibling]) -> Option<u64> {
 }
 
 impl Salvage {
-    /// Returns `None` if the context in the node's response cannot be decoded.
+    /// Decides by `compare_contexts`, after turning `replaces_older` off if this key's context cannot be trusted to
+    /// show its age. Returns `None` if the context in the node's response cannot be decoded.
     fn decide(self, saved: &SavedKey, current: &CurrentKey) -> Option<Decision> {
         // Decode the context, and drop its `NO_VALUE` entry. That entry is no write: it only marks a register that had
         // no value when it was read.

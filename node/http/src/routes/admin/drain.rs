@@ -73,14 +73,16 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let member = Members(&view).named_or_this(body.node.as_deref())?;
     let name = &member.name;
 
-    // `nodes` has each member's own report, which says whether it is drained.
+    // `nodes` has each member's own report, which says whether it is drained. `Client::ANYONE` hides nothing in it.
     let nodes = service.overview().nodes(&Client::ANYONE).await.ok_or_else(|| state.not_ready())?;
     let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
+    // This is the one case in which a plain drain of a responsive member is refused.
     if mode == DrainMode::Plain && others_ready.is_empty() {
         return Err(refusal(format!("{name} is the last member that serves clients")));
     }
 
-    // The outcome of the member's handover, once it has finished.
+    // Step 1: change the member's state, unless this is only a plan. `drain_if_safe` also waits for the handover, and
+    // returns its outcome. `handover` stays `None` unless one has finished.
     let mut handover = None;
     if mode == DrainMode::IfSafe {
         let must_wait = |reason| refusal(format!("{name} must not stop yet: {reason}"));
@@ -90,6 +92,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
             handover = Some(service.drain_if_safe(member.id, &by).await.map_err(must_wait)?);
         }
     } else if !is_plan {
+        // A plain drain, or an undo.
         let drain = Drain { node: member.id.0, is_drained: drained, by: by.clone() };
         let is_confirmed = service.overview().set_drained(&view, drain).await;
         if !is_confirmed {
@@ -97,7 +100,8 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         }
     }
 
-    // What would happen to the partitions if the member stopped now, and why it has to wait, if it does.
+    // Step 2: report what would happen to the partitions if the member stopped now. Only a plain drain can have a
+    // reason to wait here, because `if_safe` would have been refused above.
     let outlook = service.stop_outlook(&view, member.id).await;
     let mut wait_reason = None;
     if mode == DrainMode::Plain {
