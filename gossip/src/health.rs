@@ -11,6 +11,9 @@
 //! another peer that has done the same work quickly at the same time. So no node steps down if all are slow. Only the
 //! warnings for the operator use absolute limits.
 //!
+//! Say this node's syncs begin to take 2 s. The monitor probes some peers for their sync times. If they take 5 ms, this
+//! node steps down. If they take 2 s as well, it carries on, and at most warns the operator.
+//!
 //! | file | question |
 //! |---|---|
 //! | `health/verdict.rs` | Can this node write? If not, why? What is the operator told? |
@@ -21,8 +24,7 @@
 //! | `health/peers.rs` | Which peers have stalled, and which are asked to step down? |
 //! | `health/paths.rs` | Which paths lose large packets? |
 //!
-//! The monitor also tests the network path to each peer with large *echoes*, requests that the peer sends back. A path
-//! is *narrow* if it delivers only small packets, and a node is *isolated* if large packets reach none of its peers.
+//! A *path* is the route to one peer. The monitor tests it with large *echoes*, requests that the peer sends back.
 
 mod disk;
 pub mod limits;
@@ -70,11 +72,17 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Monitor {
     limits: Limits,
+    /// The probes that the checks have asked for, and their results.
     probes: Probes,
+    /// Compares this node's disk with those of its peers.
     disk: DiskComparison,
+    /// Tests this node's disk and process against absolute limits.
     vitals: Vitals,
+    /// Finds the peers that are too slow to wait for.
     peers: Peers,
+    /// Finds the paths that lose large packets.
     paths: Paths,
+    /// Decides when to tell the operator that this node has stepped down.
     step_down_report: StepDownReport,
 }
 
@@ -100,6 +108,7 @@ impl Monitor {
             actions.push(Action::SyncOwnDisk);
         }
 
+        // A deliberate defect, which only the simulator can turn on.
         if mutant("waits for stalled nodes") {
             return (Verdict::default(), actions);
         }
@@ -108,6 +117,7 @@ impl Monitor {
         self.vitals.update(sample);
 
         self.disk.check(sample, self.limits, &mut self.probes);
+        // `routing` lists the nodes that requests should avoid.
         let mut routing = self.peers.check(sample, self.limits, &mut self.probes, &mut actions);
         self.paths.check(sample, &mut actions);
 
@@ -125,6 +135,7 @@ impl Monitor {
         let step_down_finding = self.step_down_report.update(&condition, sample.now);
         let findings = condition.findings(step_down_finding);
 
+        // `cannot_write` is the reason, if any, why this node steps down. A *narrow* path delivers only small packets.
         let verdict = Verdict::new(sample.this, condition.cannot_write(), routing, self.paths.narrow(), findings);
         (verdict, actions)
     }
@@ -135,11 +146,15 @@ impl Monitor {
             is_full: sample.disk.is_full,
             has_failed: self.vitals.has_failed(),
             hung_for: self.vitals.hung_for(),
+            // Large packets reach none of this node's peers.
             is_isolated: self.paths.is_isolated(),
             slower_than_peers: self.disk.slow_sync_time(),
+            // A peer's request lasts for `STEP_DOWN`, a few seconds.
             is_asked_to_step_down: sample.asked_to_step_down_at.is_some_and(|at| sample.now < at + STEP_DOWN),
+            // The sync time, if it is slow by the absolute limit. `slower_than_peers` is that from the comparison.
             slow_sync_time: self.vitals.slow_sync_time(),
             stalled_percent: self.vitals.stalled_percent(),
+            // The nodes whose network the operator should check.
             blamed_for_paths: self.paths.blamed(sample.this),
         }
     }
@@ -147,6 +162,7 @@ impl Monitor {
     /// Whether the verdict may change at any moment. Requests may be waiting for a node that is about to be found slow,
     /// so the next check should come early.
     pub fn is_alert(&self) -> bool {
+        // This node's syncs are late but not found slow yet, or a peer is about to stall or to recover.
         self.disk.is_in_doubt() || self.peers.is_in_doubt()
     }
 
@@ -158,6 +174,7 @@ impl Monitor {
             return true;
         }
 
+        // The comparison needs a measurement, for example to notice that a slow disk has recovered.
         if self.disk.needs_sync(sample, self.limits) {
             return true;
         }

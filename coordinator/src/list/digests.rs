@@ -4,8 +4,15 @@
 //! of their first page. If a digest equals that of the source's page, the listing goes on as if that replica had sent
 //! the same page. Otherwise the replica is asked for the page itself. Later pages are always sent in full.
 //!
-//! A *stream* is the sequence of pages from one replica. Its `pending` field holds the request that is outstanding. The
-//! listing calls `ask_for_digests` once at its start, and `compare_digests` after every event.
+//! Say the replicas are A, B and C, and A is the source. B's digest arrives first, and waits. Then A's page arrives.
+//! B's digest matches, so a copy of A's page counts as B's. C's digest differs, so C is asked for its page.
+//!
+//! A *stream* is the sequence of pages from one replica. The listing's state machine, `List`, calls:
+//!
+//! - `ask_for_digests` once at its start;
+//! - `on_digest` when a digest arrives, and `keep_for_digests` when a page arrives or fails;
+//! - `compare_digests` after every event;
+//! - `stop_waiting_for_source` when a page is late.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::ListPage;
@@ -45,13 +52,14 @@ impl List {
     /// Turns the first requests of a listing into requests for digests, except the source's. All of them ask for the
     /// same page, because a group has one partition.
     pub(super) fn ask_for_digests(&mut self, first_actions: &mut ListActions) {
+        // `replica_selection` is what the replicas are asked for. Digests are used only if that includes the values.
         if !self.replica_selection.with_values {
             return;
         }
 
-        // In an index query, a write can move a key to a page that was already sent. So a replica may have to name the
-        // keys that have moved since `must_know_since` (X7). A digest does not tell whether its replica remembers that
-        // far back, so such a query uses no digests.
+        // Rare: an index query with `must_know_since` uses no digests. A write can move a key into a part of the index
+        // that the query has passed, so each replica must know which keys have moved since that time (X7). A digest
+        // does not tell whether its replica remembers that far back. (`pending` is a stream's outstanding request.)
         let mut pending_pages = self.streams.iter().filter_map(|stream| stream.pending.as_ref());
         if pending_pages.any(|page| page.must_know_since.is_some()) {
             return;
@@ -64,10 +72,12 @@ impl List {
             }
         }
 
-        // If this node is a replica, it is normally the source, because its page crosses no network. But while the
-        // group is being written, a digest can differ and cost a second round trip, which is slow if a replica is
-        // distant. In that case this node stays out of the comparison and reads its full page, and a peer is the
-        // source.
+        // Choose the source, which is the first request after the sort:
+        //
+        // - If no replica is far away, as in another data centre, this node comes first, provided that it is a replica.
+        //   Its page crosses no network.
+        // - Otherwise this node reads its own page outside the comparison, and a peer is the source. While the group is
+        //   being written, digests can differ, and a second round trip to a distant replica would be slow.
         let this = self.view.this();
         if requests.iter().any(|request| self.view.is_far(request.node)) {
             requests.retain(|request| request.node != this);
@@ -90,6 +100,7 @@ impl List {
         });
     }
 
+    /// Keeps a digest for `compare_digests`. If the comparison has been given up, asks for the page instead.
     pub(super) fn on_digest(&mut self, stream: usize, digest: u64) {
         match &mut self.comparison {
             Some(comparison) => comparison.waiting.push((stream, digest)),
@@ -115,6 +126,7 @@ impl List {
             && let Some((stream, digest)) = waiting.pop()
         {
             match source_page.copies.pop() {
+                // `on_page` handles the copy as if this stream's replica had sent it.
                 Some(page) if digest == source_page.digest => self.on_page(stream, Some(page), now),
                 _ => self.ask_for_full_page(stream),
             }

@@ -3,6 +3,15 @@
 //!
 //! After a pause, every peer seems silent and every sync seems slow. Gossip and the health monitor subtract the pauses,
 //! so that they blame neither. Retries need them too, because a request may have waited in a socket during a pause.
+//!
+//! Say the process expects to call `note_running` every 100 ms, and does so at 100, 220 and 1,320 ms. The pauses are 20
+//! and 1,000 ms. At 1,320 ms:
+//!
+//! - `running_time` is 300 ms, because it leaves out all pauses.
+//! - `total` is 1,000 ms, because it counts only the *long* pauses, of at least 35 ms (`PAUSE_MIN`).
+//! - `recent` is 1,000 ms, and falls again within about 400 ms.
+//!
+//! `now`, `ran_at` and `moments` are instants on the monotonic clock. The other `Duration`s are lengths of time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,7 +38,8 @@ pub struct Pauses {
     long_pauses: Duration,
     /// The lengths of the latest pauses.
     recent: RecentTimes,
-    /// One moment from each of the last seconds in which the process has run, the oldest first.
+    /// The last 11 instants at which the process has run, at least a second apart, the oldest first. They span about
+    /// 10 s (`TRANSIT_SECONDS`). A pause adds none, so after a pause of 60 s they span about 70 s.
     moments: VecDeque<Duration>,
 }
 
@@ -51,6 +61,7 @@ impl Pauses {
     pub fn note_running(&mut self, now: Duration) -> Duration {
         let pause = self.unnoted_pause(now);
 
+        // `total` is `long_pauses` plus this pause, if it is long.
         self.long_pauses = self.total(now);
         self.all_pauses += pause;
         self.recent.note(pause, now);
@@ -81,13 +92,13 @@ impl Pauses {
     }
 
     /// For how long the process has recently been kept from running: the longest pause of about the last 400 ms, or one
-    /// that has recurred in the last three seconds. This is its [pace](RecentTimes::at) for work without a disk.
+    /// that has recurred in the last three seconds. Even work that needs no disk may take this long here.
     pub fn recent(&self, now: Duration) -> Duration {
         let noted = self.recent.at(now).unwrap_or_default();
         self.unnoted_pause(now).max(noted)
     }
 
-    /// The sum of the pauses since the start, without those that are normal on a busy machine.
+    /// The sum of the long pauses since the start. Shorter ones are normal on a busy machine, and are left out.
     pub fn total(&self, now: Duration) -> Duration {
         let pause = self.unnoted_pause(now);
         if pause >= PAUSE_MIN { self.long_pauses + pause } else { self.long_pauses }
@@ -101,7 +112,8 @@ impl Pauses {
     ///
     /// 1. A client's write is stored, but the response is lost. The client retries, and says how old its first attempt
     ///    is.
-    /// 2. The retry waits in a socket during a long pause. Meanwhile the row forgets the receipt of the first attempt.
+    /// 2. The retry waits in a socket during a long pause. Meanwhile the key forgets the *receipt* of the first
+    ///    attempt, by which it would recognise the retry.
     /// 3. By its stated age, the first attempt seems too recent for its receipt to have been forgotten. The node finds
     ///    no receipt, and carries out the write again.
     pub fn longest_transit(&self, now: Duration) -> Duration {

@@ -11,17 +11,19 @@
 //! result     status (1), length (4), reply
 //! ```
 //!
+//! - The *epoch* is the version of the sender's topology. The *planned epoch* is that of the topology from which the
+//!   sender chose the operation's replicas, which may be older.
+//! - The *disk report* says up to which write the sender's disk is durable, and what the sender remembers of the
+//!   receiver's disk, so that a node can notice that it has lost writes.
+//! - The *idle time* lets the receiver work out the time in transit (see `Batch::seal`).
+//! - The top bit of a count is the flag `STUCK`, and that of a frame's length is `TRACED`.
+//!
 //! An operation is encoded when it is queued, directly into the buffer that will be sent. So a value is copied once,
-//! the batch is one contiguous write, and each operation allocates only its reply callback. Sealing fills in the fields
-//! that depend on the time of sending.
+//! the batch is one contiguous write, and each operation allocates only its callback. Sealing fills in the fields that
+//! depend on the time of sending: the header, and each operation's time left.
 //!
-//! Batches and responses also describe their sender's disk. The *disk report* says up to which write that disk is
-//! durable, and what the sender remembers of the receiver's disk, so that a node can notice that it has lost writes. A
-//! flag in the count says that the disk is *stuck*: it completes no write in time. The *planned epoch* is that of the
-//! topology from which the sender chose the operation's replicas.
-//!
-//! Wire versions have the numbers of cluster versions. The stuck flag exists from `ClusterVersion::STUCK_DISKS` on.
-//! From `PARTIAL_ANSWERS` on, a response can say that an operation is still running, and a later one has its result.
+//! Three types have similar names. A `ReplicaReply` is what a replica has answered to one operation. An `OpResult` is
+//! that reply or an error. A `Reply` is the sender's callback, which gets the `OpResult`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +48,8 @@ const FRAME_LENGTH_AT: usize = 4;
 const FRAME_EPOCH_AT: usize = 8;
 /// Flag in a frame's length field: a trace precedes the operation. An operation is far shorter than this value.
 const TRACED: u32 = 1 << 31;
-/// Flag in the count of a batch or a response: the sender's disk completes no write in time.
+/// Flag in the count of a batch or a response: the sender's disk completes no write in time. It exists from the wire
+/// version `STUCK_DISKS` on. Wire versions have the numbers of cluster versions.
 const STUCK: u32 = 1 << 31;
 
 /// An operation that is queued or in flight.
@@ -54,7 +57,8 @@ pub(super) struct Op {
     /// Offset of its frame in the batch.
     at: usize,
     pub(super) deadline: Instant,
-    /// The callback for the result. `None` once the operation has its result.
+    /// The callback for the result. `None` once it has been called. That can happen before the batch is sent, if the
+    /// operation times out in the queue.
     pub(super) reply: Option<Reply>,
 }
 
@@ -150,8 +154,9 @@ impl Batch {
     }
 
     /// Prepares the batch to be sent at `now`. `last_response_at` is when the last response on the connection was read.
-    /// The receiver uses the idle time since then to work out how long the batch was in transit, without comparing
-    /// clocks.
+    ///
+    /// The *idle time* between the two spares the receiver a comparison of clocks. If it sent that response 50 ms ago,
+    /// and the idle time is 48 ms, then the batch was in transit for at most 2 ms.
     ///
     /// Removes the operations that have expired or already have a result. Returns the encoded batch, and the reply
     /// callbacks of the expired operations, which the caller must fail.
@@ -180,7 +185,8 @@ impl Batch {
         (EncodedBatch { since: self.since, bytes: self.bytes.into(), ops: self.ops }, late)
     }
 
-    /// Rebuilds the batch without the operations that need not be sent. Returns the callbacks that still need a result.
+    /// Removes the operations that have expired or already have a result. Usually there are none. Returns those of
+    /// their callbacks that have not been called.
     fn drop_late(&mut self, now: Instant) -> Vec<Reply> {
         if self.ops.iter().all(|op| op.reply.is_some() && op.deadline > now) {
             return Vec::new();
@@ -290,10 +296,13 @@ fn decode_content(mut frame: Bytes, has_trace: bool) -> Option<(Option<Arc<Trace
 
 // The status codes of the results in a response.
 const STATUS_REPLY: u8 = 0;
+/// The operation was certainly not carried out.
 const STATUS_NOT_BEGUN: u8 = 1;
+/// The operation may have been carried out, but has no reply.
 const STATUS_LOST: u8 = 2;
 const STATUS_TIMED_OUT: u8 = 3;
-/// The operation is still running. Its result follows in a later response (P10).
+/// The operation is still running. Its result follows in a later response (P10). This status exists from the wire
+/// version `PARTIAL_ANSWERS` on.
 const STATUS_RUNNING: u8 = 4;
 
 pub(super) type OpResult = Result<ReplicaReply, ReplicaError>;
@@ -308,8 +317,8 @@ const RESULT_BYTES_ESTIMATE: usize = 16;
 /// Encodes the response to a batch. `results` has one entry for each operation, in order, with `None` for an operation
 /// that is still running.
 ///
-/// A value that would make the response longer than `values_bytes_max` is replaced by a `Busy` refusal, except in the
-/// first result.
+/// The reply to a read or a listing is replaced by a `Busy` refusal if it would make the response longer than
+/// `values_bytes_max`. The first result is never replaced.
 pub(super) fn encode_replies(
     wire: u8,
     disk: &DiskState,
@@ -380,6 +389,7 @@ pub(super) fn decode_replies(
             STATUS_NOT_BEGUN => Some(Err(ReplicaError::NotSent)),
             STATUS_TIMED_OUT => Some(Err(ReplicaError::TimedOut)),
             STATUS_RUNNING if wire >= ClusterVersion::PARTIAL_ANSWERS.0 => None,
+            // `STATUS_LOST`, or a status that is unknown.
             _ => Some(Err(ReplicaError::Lost)),
         });
     }
@@ -414,6 +424,7 @@ fn take_count_and_flag(wire: u8, input: &mut Bytes) -> Result<(usize, bool), Bat
     Ok((count, is_stuck))
 }
 
+/// Takes the `len` bytes that follow the header of a frame or of a result.
 fn take_frame(input: &mut Bytes, len: u32) -> Result<Bytes, BatchError> {
     let len = len as usize;
     if len > input.len() { Err(TRUNCATED) } else { Ok(input.split_to(len)) }

@@ -9,9 +9,20 @@
 //!   sends the error response itself, and ends the connection.
 //! - It tells the connection limit whether the connection is idle, and so may be replaced by a new one.
 //!
+//! The time limit for a read depends on where the connection is. hyper also reads while a handler is working.
+//!
+//! | where | how the guard knows | limit |
+//! |---|---|---|
+//! | a handler is working | `activity` is set | none |
+//! | in a head, or before the first one | `head_began` is set | `head_timeout` from its beginning |
+//! | after input that is not HTTP (rare) | `scanner.is_lost()` | `head_timeout` from the last byte |
+//! | between two requests | `scanner.is_between()` | `idle` from the last byte |
+//! | in a body | none of these | none here; the code that reads the body has its own |
+//!
 //! A response has two time limits. No single pause of the client may exceed `body_stall`, and its pauses use up an
-//! allowance called *patience*. That starts at `PAUSES_MAX` times `body_stall`, and the client earns back one second
-//! for every `BYTES_PER_SECOND_MIN` bytes that it reads, up to the starting value.
+//! allowance called *patience*. Say `body_stall` is 10 s. Patience then starts at 100 s (`PAUSES_MAX` times as much),
+//! and the client earns back 1 s for every 16 KiB that it reads (`BYTES_PER_SECOND_MIN`), up to those 100 s. A client
+//! that takes a few bytes every 9 s is cut off after about 100 s.
 
 use std::io;
 use std::pin::Pin;
@@ -64,6 +75,7 @@ pub(crate) struct GuardedSocket<S> {
     activity: ActivityFlag,
     /// The connection's share of the node's limit on open connections. The guard marks it as busy or idle.
     permit: ConnectionPermit,
+    /// Follows the incoming bytes, to know where each head begins and ends, and checks the heads.
     scanner: HeadScanner,
     state: GuardState,
     /// When the current head began, or, before the first read, when the connection opened. `None` outside a head.
@@ -72,7 +84,7 @@ pub(crate) struct GuardedSocket<S> {
     last_active: Instant,
     read_timer: Timer,
     write_timer: Timer,
-    /// When the client stopped accepting the response.
+    /// When the client stopped accepting the response. `None` unless a write is pending.
     write_stalled: Option<Instant>,
     /// For how long the client may still pause while it reads. Bytes that it reads add to this, so that a client that
     /// takes a few bytes now and then does not keep a response in memory for days.
@@ -89,7 +101,8 @@ enum GuardState {
     Refused(BadHead),
     /// The response to the refused head is being sent.
     Answering(Bytes),
-    /// The response is sent. Further input is discarded for a limited time.
+    /// The response is sent. Further input is read and discarded for a limited time, so that a client that is still
+    /// sending sees the response.
     Lingering { bytes_left: usize, until: Instant },
 }
 
@@ -130,7 +143,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         self.permit.mark_busy();
 
         if let Err(HeadRefusal { passed, why }) = self.scanner.scan(&buf.filled()[before..]) {
-            // hyper gets only the bytes before the refused head. An empty read would look like the end of the stream.
+            // Rare: a head is refused. hyper gets only the `passed` bytes before it. If there are none, the refusal
+            // begins at once, because an empty read would look like the end of the stream.
             buf.set_filled(before + passed);
             self.state = GuardState::Refused(why);
             return if passed > 0 { Poll::Ready(Ok(())) } else { self.poll_refused(cx, buf) };
@@ -176,9 +190,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
     fn poll_refused(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
+                // Not reached: the callers have left this state.
                 GuardState::Open => return Poll::Ready(Ok(())),
 
-                // hyper reads again once it has sent the current response.
+                // Wait for the previous request. This needs no waker, because hyper reads again after its response.
                 GuardState::Refused(_) if self.activity.is_set() => return Poll::Pending,
                 // The previous response is only partly sent, so the error response cannot follow it.
                 GuardState::Refused(_) if self.write_stalled.is_some() => return aborted(),
@@ -234,8 +249,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
     fn note_written(&mut self, bytes: usize) {
         self.last_active = Instant::now();
 
-        // Charge the pause to the client, but at most `body_stall`. A longer pause would have timed out, so the excess
-        // must be a pause of this process.
+        // Charge the pause to the client, but at most `body_stall`. After that time the write would have timed out,
+        // unless this process itself was not running.
         let paused = match self.write_stalled.take() {
             Some(since) => (self.last_active - since).min(self.limits.body_stall()),
             None => Duration::ZERO,
@@ -245,7 +260,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedSocket<S> {
         self.patience = patience.min(self.limits.body_stall() * PAUSES_MAX);
 
         // These may have been the last bytes of the response, and hyper may not read again before the next request
-        // arrives. So the connection is marked as idle here too. Marking it as busy first restarts its idle time.
+        // arrives. So the connection is marked as idle here too. `mark_idle` keeps an earlier idle time, so
+        // `mark_busy` comes first to clear that.
         self.permit.mark_busy();
         if !self.activity.is_set() && self.scanner.is_between() {
             self.permit.mark_idle(self.last_active.into_std());

@@ -4,17 +4,30 @@
 //! It corrects the reservation when it knows the real size. The rules are:
 //!
 //! - A reservation *fits* if it leaves at least as much free as it takes. So large ones leave room for smaller ones.
-//! - The reservations of one access token may add up to three times what is still free. So one client leaves room for
-//!   others.
-//! - A small reservation never has to wait. The limit on requests in flight bounds their sum.
+//! - To fit, it must also keep the sum for its access token within three times what is left free. So one client leaves
+//!   room for others.
+//! - A small reservation, up to 64 KiB, never has to wait. The limit on requests in flight bounds their sum.
 //! - One reservation at a time has the *overdraft*: it may grow to any size, and does not count against the others. The
 //!   oldest waiter gets the overdraft next. So requests that wait while they hold memory cannot deadlock, and a request
 //!   that is larger than the whole budget still runs.
 //!
+//! For example, with a budget of 100 MiB:
+//!
+//! 1. A asks for 40 MiB. That leaves 60, so it fits.
+//! 2. B asks for 40 MiB. That would leave only 20, so B gets the overdraft, and 60 still count as free.
+//! 3. C asks for 40 MiB. It does not fit and the overdraft is taken, so C waits until A or B is dropped.
+//!
+//! There are four ways to change a reservation's size. They differ if the new size does not fit:
+//!
+//! | method | if the size does not fit |
+//! |---|---|
+//! | `resize` | succeeds if it is small or can have the overdraft, and otherwise waits |
+//! | `resize_at_once` | succeeds if it is small or can have the overdraft, and otherwise fails |
+//! | `try_resize` | fails |
+//! | `set` | succeeds |
+//!
 //! A request that holds a reservation for which it had to wait must not wait for a second one. The first may have the
 //! overdraft, and the request would then be waiting for itself.
-//!
-//! For example, with 100 MiB free, a reservation of 50 MiB fits, and one of 60 MiB needs the overdraft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,15 +159,16 @@ impl Reservation {
         fits
     }
 
-    /// Like [`resize`](Self::resize), for a caller that cannot wait.
+    /// Like [`resize`](Self::resize), but returns false instead of waiting.
     #[must_use]
     pub fn resize_at_once(&self, bytes: usize) -> bool {
         let mut state = self.budget.state.lock();
+        // `None` means that the size is granted.
         if state.request(self.id, bytes).is_none() {
             return true;
         }
 
-        // The reservation was queued, but may have got the overdraft at once.
+        // The reservation was queued, but may have got the overdraft at once. `stop_waiting` is true in that case.
         state.stop_waiting(self.id)
     }
 
@@ -168,7 +182,8 @@ impl Reservation {
     pub async fn resize(&self, bytes: usize, patience: Duration) -> bool {
         let Some(granted) = self.budget.state.lock().request(self.id, bytes) else { return true };
 
-        // A grant can coincide with the timeout. So the queue decides the result, not the timer.
+        // A grant can coincide with the timeout, so the timer's result is ignored. `stop_waiting` returns whether the
+        // size was granted.
         drop(timeout(patience, granted).await);
         self.budget.state.lock().stop_waiting(self.id)
     }
@@ -223,7 +238,8 @@ impl Ledger {
         others_of_token + bytes <= SHARE_FACTOR * free_afterwards
     }
 
-    /// Grants the size at once and returns `None`, or queues the reservation and returns a signal for the grant.
+    /// Grants the size at once and returns `None`, or queues the reservation and returns a signal for the grant. If the
+    /// overdraft is free, that grant has already happened when this returns.
     fn request(&mut self, id: ReservationId, bytes: usize) -> Option<oneshot::Receiver<()>> {
         if bytes <= MemoryBudget::SMALL_BYTES || self.has_overdraft(id) || self.fits(id, bytes) {
             self.set(id, bytes);
@@ -243,6 +259,7 @@ impl Ledger {
 
     /// Sets the size of a reservation, whether it fits or not.
     fn set(&mut self, id: ReservationId, bytes: usize) {
+        // The holder of the overdraft gives it up as soon as its size is small or fits.
         let had_overdraft = self.has_overdraft(id);
         if had_overdraft {
             let still_needs_overdraft = bytes > MemoryBudget::SMALL_BYTES && !self.fits(id, bytes);
@@ -286,6 +303,7 @@ impl Ledger {
             if self.fits(id, bytes) {
                 self.count(id, bytes);
             } else if self.overdraft.is_none() {
+                // The overdraft does not count against the limit, so what the waiter has held so far is freed.
                 self.count(id, 0);
                 self.overdraft = Some((id, bytes));
             } else {

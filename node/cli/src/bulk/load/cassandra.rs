@@ -7,7 +7,16 @@
 //! 2. Python's CSV writer puts a backslash before each quote. From Python 3.10 on, it also doubles every backslash.
 //!    Earlier versions put quotes around a cell with a backslash instead.
 //!
-//! So a text with a line end between `a` and `b` is `a\\nb` in the file from Python 3.10 on, and `"a\nb"` before.
+//! So there are two *dialects* of the file:
+//!
+//! ```text
+//! text               after step 1    from Python 3.10 on    before
+//! a, line end, b     a\nb            a\\nb                  "a\nb"
+//! a, backslash, b    a\\b            a\\\\b                 "a\\b"
+//! a, quote, b        a"b             a\"b                   a\"b
+//! ```
+//!
+//! In both, a cell that contains the delimiter has quotes around it.
 
 use csv::StringRecord;
 
@@ -62,10 +71,12 @@ impl CqlshDialect {
         }
     }
 
-    /// Removes one cell from the start of `rest`, and returns it unescaped.
+    /// Removes one cell from the start of `rest`, and returns it with both steps of escaping undone. Returns `None` if
+    /// this dialect cannot have produced it.
     fn take_cell(self, rest: &mut &str, delimiter: char) -> Option<String> {
         let is_quoted = take_prefix(rest, "\"");
         let mut text = String::new();
+        // Only escapes from step 1 count here, not `\"`.
         let mut has_escapes = false;
         let mut has_delimiter = false;
 
@@ -74,6 +85,7 @@ impl CqlshDialect {
             text.push_str(&rest[..plain_length]);
             *rest = &rest[plain_length..];
 
+            // What follows is an escaped quote, an escape from step 1, a delimiter within quotes, or the cell's end.
             if take_prefix(rest, "\\\"") {
                 text.push('"');
             } else if take_prefix(rest, self.backslash()) {
@@ -93,7 +105,8 @@ impl CqlshDialect {
         }
 
         // `a\\nb` means a, line end, b in the newer dialect, but a, backslash, n, b in the older one. Only the quotes
-        // tell the two apart, so a cell with escapes must be quoted exactly if this dialect would quote it.
+        // tell the two apart. The older dialect quotes every cell with escapes, and the newer one only if the cell also
+        // has a delimiter. A cell that is quoted differently is not of this dialect.
         let needs_quotes = has_delimiter || self == Self::BeforePython3_10;
         if has_escapes && is_quoted != needs_quotes {
             return None;
@@ -104,6 +117,7 @@ impl CqlshDialect {
 
     /// Removes the part of an escape that follows its backslash, and returns the character that it stands for.
     fn take_escaped(self, rest: &mut &str) -> Option<char> {
+        // The first entry is for `\\` from step 1, whose second backslash appears in the file just like its first.
         for (name, character) in [(self.backslash(), '\\'), ("n", '\n'), ("r", '\r'), ("t", '\t')] {
             if take_prefix(rest, name) {
                 return Some(character);
@@ -141,6 +155,7 @@ pub(super) struct CqlshDetector {
 }
 
 impl CqlshDetector {
+    /// Rules out the dialects that cannot have produced this row.
     pub(super) fn observe(&mut self, row: &[u8], delimiter: u8) {
         if !row.contains(&b'\\') {
             return;
@@ -158,7 +173,7 @@ impl CqlshDetector {
         }
     }
 
-    /// Returns the newest dialect that explains every backslash. Returns `None` if there were no backslashes.
+    /// Returns the newest dialect that explains every backslash. `None` if none does, or there were no backslashes.
     pub(super) fn dialect(&self) -> Option<CqlshDialect> {
         self.possible.as_ref()?.first().copied()
     }

@@ -4,8 +4,11 @@
 //! the data on the disks. [`PartitionSizes::growth`] then compares the present replicas of each with its final ones,
 //! and adds up what each member receives and gives up.
 //!
-//! A *resize* is a change of a bucket's N. While one is under way, the bucket's `Replication` has both the N `before`
-//! and the N `after`. A partition's `read_set` has the replicas that reads ask, and so those that have its data now.
+//! Say one replica of a partition takes 1 GB, and the partition moves from A, B, C to A, B, D. Then D receives 1 GB,
+//! and C gives up 1 GB. If D has room for only 0.4 GB and gives up nothing, it lacks 0.6 GB.
+//!
+//! The forecast calls `growth` twice: with the changes that were already requested, and with the *proposal* on top,
+//! which is the change that an operator is asking about.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,9 @@ use rondo_ring::topology::Change;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, Topology};
 
 /// The buckets that have the same N, and so the same replicas, both now and after the move.
+///
+/// A *resize* is a change of a bucket's N. Say a resize from 3 to 5 is under way, and an operator proposes 4. Then
+/// `held` has 3 `before` and 5 `after`, `requested` is 5, and `proposed` is 4. Usually all of these are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BucketClass {
     /// Their N in the topology, according to which their data is stored now.
@@ -72,6 +78,8 @@ impl<'a> PartitionSizes<'a> {
         disks: BTreeMap<NodeId, DiskSpace>,
         weights: BTreeMap<BucketClass, f64>,
     ) -> Self {
+        // Count the replicas on the known disks, each with the weight of its class. A `read_set` has the replicas that
+        // reads ask, and so those that have the data now.
         let mut held_weight = 0.0;
         for partition in topology.current().partitions().all() {
             for (class, weight) in &weights {
@@ -92,18 +100,19 @@ impl<'a> PartitionSizes<'a> {
         Self { topology, disks, partition_bytes }
     }
 
-    /// The growth of each member until all moves have ended. `changes` are applied to the members, and `n_of` selects
-    /// the N that each class is to have.
+    /// The growth of each member until all moves have ended. `changes` are changes of the membership, such as a join.
+    /// `n_of` selects the N that each class is to have: its `requested` or its `proposed`.
     pub(super) fn growth(
         &self,
         changes: &[Change],
         n_of: impl Fn(&BucketClass) -> ReplicationFactor,
     ) -> BTreeMap<NodeId, Growth> {
-        // A resize that is under way (`held.changes()`) must finish before the next can lower N again. So the disks
-        // need room for the higher of the two values.
+        // `held.changes()` is true while a resize is under way. That resize must finish before the next can lower N
+        // again. So on the way from 3 over 5 to 4, the disks need room for N=5.
         let peak_n =
             |class: &BucketClass| if class.held.changes() { n_of(class).max(class.held.after) } else { n_of(class) };
         let n_max = self.partition_bytes.keys().map(peak_n).fold(self.topology.n(), ReplicationFactor::max);
+        // The final layout: the replicas of each partition once all moves have ended.
         let goal = self.topology.goal_after(changes, n_max);
 
         let mut moved = BTreeMap::from_iter(self.disks.keys().map(|node| (*node, MovedBytes::default())));
@@ -144,9 +153,9 @@ impl MovedBytes {
         let given_bytes = self.given.round() as u64;
         let mut growth = Growth { received_bytes, given_bytes, room_bytes: None, missing_bytes: 0 };
 
-        // The room is negative on a disk that is beyond the limit for copies.
         let Some(disk) = disk else { return growth };
         let Some(room_bytes) = disk.room_bytes else { return growth };
+        // The room is negative if the disk is already fuller than moves may make it. That is reported as 0.
         growth.room_bytes = Some(u64::try_from(room_bytes).unwrap_or(0));
 
         // A full disk does not hold up a move that brings it nothing.
@@ -161,6 +170,7 @@ impl MovedBytes {
         let one_partition = still_to_arrive.min(self.largest_partition as u64);
         let needed_bytes = net_growth.max(one_partition);
 
+        // If the room suffices, the difference is negative, and becomes 0.
         growth.missing_bytes = u64::try_from(i128::from(needed_bytes) - i128::from(room_bytes)).unwrap_or(0);
         growth
     }

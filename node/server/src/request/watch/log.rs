@@ -1,14 +1,17 @@
 //! Keeps this node's recent writes to each watched bucket in a log in memory, from which watches get their events.
 //!
-//! The store passes each write to the [`ChangeLog`], which adds it to the log of its bucket under a *stamp*. Nodes with
-//! watchers, including this one, poll the logs for pages of the changes after a stamp.
+//! The store passes each write to the [`ChangeLog`], which adds it to the log of its bucket under a *stamp*: a time in
+//! µs that rises with each change. Values that expire are logged like writes. Nodes with watchers, including this one,
+//! poll the logs for pages of the changes after a stamp. For example, with stamps in seconds:
+//!
+//! 1. The log begins at 10, and gets changes at 12 and 15.
+//! 2. At 20, a node asks for the changes after 12. Its page has the change at 15, `since` = 10 and `upto` = 20.
+//! 3. The node next asks for the changes after 20.
+//! 4. If this node has restarted meanwhile, a new log begins, say at 30. The page has `since` = 30, which tells the
+//!    reader that it may have missed changes.
 //!
 //! A bucket has a log from the first request for it until ten minutes after the last one. So a client that comes back
 //! within that time gets what it has missed, unless the log has outgrown its share of memory.
-//!
-//! A stamp is a time in µs that rises with each change. A request names a *scope*, which is a whole bucket or one
-//! partition of it, and its page has only the keys of that scope. The store also reports values that expire, and they
-//! are logged like writes.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -34,7 +37,7 @@ const CHANGES_MAX: usize = 100_000;
 /// The range for the size of all logs of a node. Each has an equal share.
 const BYTES_MIN: u64 = 32 << 20;
 const BYTES_MAX: u64 = 256 << 20;
-/// The approximate size of a change that a node with watchers remembers.
+/// The approximate size of a change that a watch remembers to remove duplicates. Only `remembered_max` uses it.
 const REMEMBERED_BYTES: usize = 1 << 10;
 /// Size of a change in memory without its key and its object.
 const CHANGE_BYTES: usize = 64;
@@ -46,7 +49,8 @@ const PAGE_CHANGES_MAX: usize = 500;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// How long a log is kept after the last request.
 pub(super) const KEPT: Duration = Duration::from_secs(600);
-/// A log that begins this soon after a stamp, in µs, lacks nothing after it, because no node restarts so quickly.
+/// A tolerance of 0.1 s. A log that begins at most this long after a reader's stamp still counts as complete for that
+/// reader. No earlier log can have been lost in between, because no node restarts so quickly.
 pub(super) const BEGIN_US: u64 = 100_000;
 /// How long a request waits for a change.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -69,7 +73,7 @@ pub(super) struct Change {
 /// A request for a page of one bucket's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogRequest {
-    /// The [`WatchScope`] as text.
+    /// The [`WatchScope`] as text: a whole bucket, or one partition of it. The page has only the keys of that scope.
     pub(super) scope: String,
     /// The page begins after this stamp.
     pub(super) after: u64,
@@ -78,9 +82,9 @@ pub(super) struct LogRequest {
 /// Some changes of one bucket.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChangePage {
-    /// The log has all changes with a higher stamp.
+    /// How far back the log reaches: it has all changes with a higher stamp. This is not where the page begins.
     pub(super) since: u64,
-    /// The page has all changes up to this stamp.
+    /// The page has all changes up to this stamp, so the next request continues after it.
     pub(super) upto: u64,
     /// Whether more changes are there already.
     pub(super) has_more: bool,
@@ -88,9 +92,10 @@ pub(crate) struct ChangePage {
 }
 
 impl ChangePage {
-    /// Whether the log may lack changes after this stamp.
+    /// Whether the log may lack changes after `stamp`, up to which the caller had read before this page.
     pub(super) fn lacks_some_after(&self, stamp: u64) -> bool {
         let begins_too_late = self.since > stamp.saturating_add(BEGIN_US);
+        // Rare: a page that ends before the caller's position shows that the log's stamps have gone back.
         let was_clock_set_back = self.upto < stamp;
         begins_too_late || was_clock_set_back
     }
@@ -98,7 +103,7 @@ impl ChangePage {
 
 /// The log of one bucket.
 struct BucketLog {
-    /// The log has all changes with a higher stamp.
+    /// The log has all changes with a higher stamp. This is when it began, or the stamp of the last dropped change.
     since: u64,
     /// The highest stamp that a change or a page has had. The next change gets a higher one.
     last_stamp: u64,
@@ -268,16 +273,18 @@ impl BucketLog {
     fn page(&mut self, scope: &WatchScope, after: u64, bytes_left: &mut usize) -> ChangePage {
         self.last_request = Instant::now();
 
-        // The page can reach up to the present, because later changes then get a higher stamp.
+        // Move `last_stamp` up to the present, so that the page can say that it is complete until now even if nothing
+        // has changed. `push` gives later changes a higher stamp.
         self.last_stamp = self.last_stamp.max(SystemClock.now_us());
 
-        // A stamp in the future is from another clock, and says nothing about this log. The page then starts at the
-        // log's beginning.
+        // Rare: a stamp in the future is from another node's clock, or from before this clock was set back. It says
+        // nothing about this log, so the page starts at the log's beginning.
         let is_from_another_clock = after > self.last_stamp;
         let first =
             if is_from_another_clock { 0 } else { self.changes.partition_point(|change| change.stamp <= after) };
 
-        // The page also covers the changes of other partitions, although it leaves them out.
+        // `end` is the index after the last change that the page covers. It also advances over changes outside the
+        // scope, which the page leaves out. If there is a change, it advances at least once, so `end - 1` is valid.
         let mut changes = Vec::new();
         let mut end = first;
         for change in self.changes.range(first..).take(PAGE_CHANGES_MAX) {
@@ -322,6 +329,7 @@ impl Change {
 }
 
 impl WriteObserver for ChangeLog {
+    /// `row` is the encoded key of the write, and `envelope` the encoded object.
     fn written(&self, row: &Bytes, envelope: &Bytes) {
         if self.is_used()
             && let Ok(key) = Key::from_row(row.clone())
