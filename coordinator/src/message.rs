@@ -4,8 +4,17 @@
 //! [`ReplicaError`]. The messages for linearizable buckets are in `message/register.rs`, and the encoding of all messages
 //! is in `message/codec.rs`.
 //!
+//! A usual write is a `Merge` to each replica, and a usual read is a `Read`. The other requests that carry a write are:
+//!
+//! | request | from | to | the receiver |
+//! |---|---|---|---|
+//! | `Forward` | the node that the client asked | a replica | becomes the coordinator |
+//! | `Hint` | the coordinator | a fallback | keeps the write for a replica that is away |
+//! | `Deliver` | a node that has kept a hint | the replica that was away | merges the write |
+//!
 //! Each request travels with the epoch for which it was *planned*: that of the topology from which its sender chose the
-//! replicas. A replica that knows of a later move refuses, and names the current replicas.
+//! replicas. If it was planned at epoch 7 and the partition has moved at epoch 8, a replica that knows this replies
+//! `Moved`, and names the current replicas.
 
 mod codec;
 pub(crate) mod register;
@@ -50,8 +59,9 @@ pub enum ReplicaRequest {
         /// Whether to return the whole object or its digest.
         want: ReplyContent,
     },
-    /// Like `Read`, from a node that is about to evaluate the condition of a write. The replica records the sender as an
-    /// [evaluator](crate::evaluators) of the key, and replies with any others. Only from cluster version 11 on.
+    /// Like `Read`, from a node that is about to evaluate the condition of a write. The replica records the sender as
+    /// an [evaluator](crate::evaluators) of the key, and replies with any others. The sender can then ask those with
+    /// `MayEvaluate`, so that two nodes do not evaluate conditions at once. Only from cluster version 11 on.
     ReadForCondition {
         /// The key to read.
         key: Key,
@@ -138,9 +148,10 @@ impl ListQuery {
     /// Returns true if one of the query's partitions has moved since the epoch for which the query was planned.
     ///
     /// The replica then refuses the page, and the listing continues with the current replicas (C15). The replica must
-    /// call this with its newest view, after it has read the page.
+    /// call this with its newest view, after it has read the page, because the partition may move during the read.
     pub fn has_moved(&self, view: &View, planned: Epoch) -> bool {
         let n = view.topology().n();
+        // `accepts_read` is true if the partition has had its present replicas since `planned` or earlier.
         let accepts_read = |partition| view.placement_of(partition, n).accepts_read(planned);
         !self.range.partitions.iter().all(accepts_read)
     }
@@ -156,7 +167,8 @@ pub enum Origin {
     },
     /// Another node, which forwarded the write. This node coordinates it or refuses, and never forwards it again (C1).
     Peer {
-        /// Until this time no other node is asked to carry out the same request.
+        /// Until this time no other node is asked to carry out the same request. It equals `begin_until` for a first
+        /// attempt, and is zero if the sender has already asked another replica. `Now` is a time on this node's clock.
         exclusive_until: Now,
         /// The latest time to begin. If the write began later, it could replace what the client has written since.
         begin_until: Now,
@@ -171,7 +183,8 @@ pub struct ForwardedWrite {
     pub key: Key,
     /// The write. Its `metadata.write_id` is not 0.
     pub change: Change,
-    /// The N with which the bucket began. If the bucket has been resized, the topology has its current N.
+    /// The N with which the bucket began, which is not the N in force after a resize. The receiver derives that from
+    /// this one and its topology.
     pub n: ReplicationFactor,
     /// W as a level rather than a count, because the replica resolves it in its own view.
     pub w: ConsistencyLevel,
@@ -184,10 +197,11 @@ pub struct ForwardedWrite {
     /// the request was queued, it refuses with [`Refusal::Expired`]. By then another replica has been asked, and a late
     /// blind write could replace a newer one.
     pub start_within_ms: u32,
-    /// True if no replica that was asked before can have begun the write.
+    /// True if this is the first attempt that can take effect: no replica that was asked before can have begun the
+    /// write.
     pub is_first: bool,
-    /// True if the write waits for no other site, and so must not queue behind a write that does. Only the sender's
-    /// connections use this field, so it is not encoded.
+    /// True if the write waits for no other region or zone, and so must not queue behind one that does. Only the
+    /// sender's connections use this field, so it is not encoded.
     pub is_local: bool,
 }
 
@@ -226,13 +240,13 @@ pub enum ReplicaReply {
 /// What a replica holds for a key, and whether that counts towards R.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaValue {
-    /// The replica holds nothing. Counts as a vote.
+    /// The replica holds nothing. Counts towards R.
     Missing,
-    /// The digest of the envelope. Counts as a vote.
+    /// The digest of the envelope. Counts towards R.
     Digest(u64),
-    /// The envelope. Counts as a vote.
+    /// The envelope. Counts towards R.
     Object(Bytes),
-    /// The copy is damaged or not trusted. Not a vote. Carries the envelope if it could be read.
+    /// The copy is damaged, or may lack writes. Does not count towards R. Carries the envelope if it could be read.
     Unknown(Option<Bytes>),
 }
 
@@ -245,7 +259,7 @@ pub enum Refusal {
     Busy,
     /// The node is not a replica of the key in its own layout.
     NotReplica,
-    /// The time to begin had passed.
+    /// A forwarded write could not begin within its `start_within_ms`.
     Expired,
     /// The replica's copy is damaged, so it cannot coordinate.
     Damaged,

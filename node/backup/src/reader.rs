@@ -3,7 +3,15 @@
 //! The rows of an incremental backup are spread over its *chain*: the backup itself, and the earlier ones that it
 //! builds on. For each partition, an *index* lists the rows that belong to the backup. The reader goes through the
 //! partition's files in the whole chain, and returns only the listed rows, so that deleted keys do not come back
-//! (invariant B3 in `lib.rs`).
+//! (invariant B3 in `lib.rs`). For example, in one partition:
+//!
+//! | backup | its file of rows | its index |
+//! |---|---|---|
+//! | Monday (full) | `a`=1, `b`=1, `c`=1 | `a`=1, `b`=1, `c`=1 |
+//! | Tuesday: `a` has changed, `c` is gone | `a`=2 | `a`=2, `b`=1 |
+//! | Wednesday: no change | none | none |
+//!
+//! Reading Wednesday's backup uses Tuesday's index, and returns `a`=2 from Tuesday's file and `b`=1 from Monday's.
 //!
 //! Each row is checked by itself: its token is the hash of its key, and its envelope has a checksum. So the intact rows
 //! of a damaged file can be used.
@@ -75,7 +83,10 @@ struct PartitionReader<'a> {
 
 /// A row that belongs to the backup.
 struct ListedRow {
+    /// The row's token and the digest of its envelope. So an older version of the same key has another id.
     id: RowId,
+
+    /// Whether the reader has returned this row. Several files of the chain can have it.
     is_returned: bool,
 }
 
@@ -86,7 +97,8 @@ impl BackupReader {
         Self { target, chain, identities: Identities::default() }
     }
 
-    /// Sets the private keys for rows and access tokens. Fails if the backup is encrypted, and none of them fits.
+    /// Sets the private keys that decrypt the rows and access tokens. Fails if the backup is encrypted, and none of
+    /// them fits.
     pub fn unlock(self, identities: Identities) -> Result<Self, Error> {
         if let Some(recipients) = &self.manifest().encrypted_to
             && !identities.can_decrypt(recipients)
@@ -107,7 +119,8 @@ impl BackupReader {
     }
 
     /// The part of the chain that matters for a partition. It starts at the newest backup with its own index of the
-    /// partition, because later ones have left the partition out as unchanged. It is never empty.
+    /// partition, and continues with the older ones. Newer backups have left the partition out as unchanged
+    /// (`shares_partition_with_base`). It is never empty.
     fn chain_for(&self, partition: u16) -> &[Manifest] {
         let start = self.chain.iter().position(|manifest| !manifest.shares_partition_with_base(partition)).unwrap_or(0);
         &self.chain[start..]
@@ -209,6 +222,8 @@ impl<'a> Objects<'a> {
                 continue;
             };
 
+            // There are three cases: the current file is damaged (the `else`), there is an object (`object` is `Some`),
+            // or the partition has ended (`object` is `None`).
             let result = partition.next(self.backup).await;
             let Some(object) = self.damage.record_if_damage(result)? else {
                 partition.skip_damaged_file();
@@ -268,9 +283,11 @@ impl PartitionReader<'_> {
         self.has_damaged_rows = true;
     }
 
-    /// Decodes a row if it is intact, belongs to the backup, and was not returned yet.
+    /// Decodes a row if it is intact, belongs to the backup, and was not returned yet, and marks it as returned.
+    /// Without an index, every intact row is accepted.
     fn accept(&mut self, row_key: Bytes, envelope: &Bytes) -> Option<(Key, Object)> {
-        // Building the key again recomputes its token, which serves as the checksum of the row key.
+        // A row key is the token, the bucket and the key. `from_row` trusts the stored token, and `new` computes it
+        // again, so a difference shows that the row key is damaged.
         let stored = Key::from_row(row_key).ok()?;
         let key = Key::new(stored.bucket(), stored.key()).ok()?;
         if key.row() != stored.row() {

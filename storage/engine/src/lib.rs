@@ -11,7 +11,6 @@
 //! - The disk engine keeps a large value apart from its key. A short *summary* of the value stays with the key, so a
 //!   caller that needs only the summary does not read the value.
 //! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
-//! - An *erasure* rewrites files until they no longer contain replaced or removed rows.
 //!
 //! # Invariants
 //! Every implementation guarantees:
@@ -28,7 +27,7 @@
 //! - **E8** A batch is accepted only if the disk has room to write it to the log and to a table, in addition to all
 //!   batches that were accepted before. Otherwise `submit` returns [`EngineError::DiskFull`] at once.
 //! - **E9** When an [erasure](Engine::erase) is complete, no file has a row that was replaced or removed before it
-//!   began.
+//!   began. An erasure rewrites files for this purpose.
 //!
 //! # Code map
 //! `src/disk.rs` commits writes in groups. `src/disk/background.rs` flushes and compacts them into tables, and
@@ -183,10 +182,21 @@ pub trait PinnedObjects: Send + Sync {
 /// Ordered, durable maps. Reads are synchronous and may wait for the disk unless their documentation says otherwise.
 /// Writes never block.
 ///
-/// The default methods suit a simple engine, such as [`MemoryEngine`]. [`DiskEngine`] overrides nearly all of them.
+/// The core is `get`, `scan_bytes` and `submit`. The methods with a default are mostly optimisations and maintenance.
+/// Their defaults suit a simple engine, such as [`MemoryEngine`], so a default often ignores its arguments. The
+/// documentation describes [`DiskEngine`], which overrides nearly all of them.
+///
+/// A batch can be queued in three ways:
+///
+/// | method | for | disk space | commit log |
+/// |---|---|---|---|
+/// | `submit` | batches such as deletes | may use the whole reserve | yes |
+/// | `submit_values` | new values | leaves 3/4 of the reserve | yes |
+/// | `submit_copy` | rows copied in bulk from another node | leaves 3/4 of the reserve | may be bypassed |
 pub trait Engine: Send + Sync + 'static {
     /// Like [`get`](Self::get), but reads only from memory, which includes the system's page cache. Never waits for the
-    /// disk, nor for a thread that does. Returns `None` if the tables have to be read from disk.
+    /// disk, nor for a thread that does. Returns `None` if the tables have to be read from disk, and otherwise
+    /// `Some` with the result of `get`. So a missing key is `Some(Ok(None))`.
     fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
         let _ = (keyspace, key);
         None
@@ -210,8 +220,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the last published value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Like [`get`](Self::get) in [`Keyspace::Objects`], but does not read a value that has a summary. So it does not
-    /// find the damage of such a value.
+    /// Like [`get`](Self::get) in [`Keyspace::Objects`], but for a large value it returns only the short *summary* that
+    /// is stored with the key. The value itself is not read, so damage to it goes unnoticed.
     fn get_summary(&self, key: &[u8]) -> Result<Option<ValueOrSummary>, EngineError> {
         Ok(self.get(Keyspace::Objects, key)?.map(ValueOrSummary::Value))
     }
@@ -249,8 +259,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Like [`scan`](Self::scan), but in either order, and with a limit on the work.
     ///
     /// A scan has to step over removed rows until the engine has merged their tables. Once it has examined
-    /// `examined_max` rows, it therefore ends at the next removed row. In [`Keyspace::Names`], the disk engine
-    /// remembers long runs of removed rows, and later scans skip them.
+    /// `examined_max` rows, it therefore ends at the next removed row, which it returns as `stopped_at`. In
+    /// [`Keyspace::Names`], the disk engine remembers long runs of removed rows, and later scans skip them.
     ///
     /// By default a descending scan reads the whole range, which suits only an engine with few rows.
     fn scan_part(
@@ -315,8 +325,9 @@ pub trait Engine: Send + Sync + 'static {
         let _ = summarize;
     }
 
-    /// Sets the reserve: the caller refuses writes when the file system has fewer free bytes than this. As the free
-    /// space nears the reserve, the engine reclaims the space of replaced and removed rows sooner.
+    /// Sets the *reserve*: the free bytes that the store tries to keep for deletes. The store itself refuses new values
+    /// below it. The engine uses it for the limit of `submit_values`, and reclaims the space of replaced and removed
+    /// rows sooner as the free space nears it.
     fn set_reserve(&self, bytes: u64) {
         let _ = bytes;
     }
@@ -334,8 +345,10 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the current generation. Every write failure increments it (E6).
     fn generation(&self) -> u64;
 
-    /// Queues a batch that was built under `generation`. On `Err` the batch was not accepted, and `done` is never
-    /// called. The batch may use the reserve.
+    /// Queues a batch, which may use the reserve. On `Err` the batch was not accepted, and `done` is never called.
+    ///
+    /// `generation` is what the method of that name returned before the caller built the batch. If a write has failed
+    /// since, this batch fails too, because it may be based on that write (E6).
     fn submit(
         &self,
         generation: u64,
@@ -403,8 +416,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the counters.
     fn status(&self) -> EngineStatus;
 
-    /// Returns [`EngineStatus::published`]. Cheap. When the `done` of a batch with [`Durability::Fsync`] is called,
-    /// every batch up to this number is on disk.
+    /// Returns the sequence number of the last batch that readers can see. Cheap. When the `done` of a batch with
+    /// [`Durability::Fsync`] is called, every batch up to this number is on disk.
     fn published(&self) -> u64 {
         self.status().published
     }

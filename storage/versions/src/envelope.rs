@@ -2,15 +2,15 @@
 //!
 //! An envelope has these parts, in this order. `docs/internals/formats.md` has the byte table.
 //!
-//! 1. The receipts, if the object has any, behind a format byte of their own.
-//! 2. A format byte, and in most formats the bucket's generation.
-//! 3. The context.
-//! 4. The versions, each with its dot, its metadata and its value. A document has its entries (the parts of its writes)
-//!    here instead.
+//! 1. The receipts (past requests, kept to recognise retries), if there are any, behind a format byte of their own.
+//! 2. A format byte, and in most formats the bucket's generation, which counts the changes of its mode.
+//! 3. The context: the object's vector clock.
+//! 4. The versions, each with its dot, its metadata and its value. The code calls each a *sibling*, even if there is
+//!    only one. A document has its entries (the parts of its writes) here instead.
 //! 5. A checksum, which is also the object's digest.
 //!
 //! Replicas compare digests, so each state must have exactly one encoding (V5). The decoder rejects all others, such as
-//! a flag that announces an empty field.
+//! a flag that announces an empty field. `reader.count(n)` reads the length of a list with items of n or more bytes.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub enum EnvelopeError {
     Content(&'static str),
 }
 
-/// The format of objects in a bucket that has never changed its mode. In these constants, `VERSION` means a format, not
-/// a sibling.
+/// The format of objects in a bucket that has never changed its mode. In these constants and in variables called
+/// `version`, the word means a format, and not a version of the key.
 const VERSION: u8 = 1;
 /// The format of objects of later generations. The generation follows the format byte.
 const VERSION_WITH_GENERATION: u8 = 2;
@@ -53,7 +53,7 @@ const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
 /// The smallest sibling: actor, distance from the actor's highest counter, flags, time.
 const SIBLING_BYTES_MIN: usize = 1 + 1 + 1 + 8;
 
-// The flags for the optional parts of a sibling.
+// The flags for the optional parts of a sibling. A tombstone lacks `VALUE`. `USER` is the client's own metadata.
 const VALUE: u8 = 1;
 const CONTENT_TYPE: u8 = 2;
 const CONTENT_ENCODING: u8 = 4;
@@ -63,7 +63,7 @@ const WRITE_ID: u8 = 32;
 const PAST_WRITES: u8 = 64;
 const MORE_FLAGS: u8 = 128;
 
-// The flags in a second byte, which `MORE_FLAGS` announces, from cluster version 7 on.
+// A second byte of flags, from cluster version 7 on. The first two mark a plain overwrite and a renewed TTL.
 const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
 /// The version was rewritten under a later dot, and stores its first counter. From cluster version 8 on.
@@ -77,7 +77,7 @@ const RESTORED: u8 = 32;
 /// The other bits of the second byte are reserved for later formats, and must be 0.
 const KNOWN_MORE_FLAGS: u8 = OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED;
 
-/// The smallest past write (a request that a register's version lists): id, distance, age, sum.
+/// The smallest *past write*, a recent request that a register's version remembers: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
 /// Where an encoded version stands: directly in the row, or in a transaction's intent.
@@ -88,7 +88,7 @@ pub(crate) enum VersionLocation {
     Intent,
 }
 
-/// Encodes an object. `siblings` must be in the order of their dots.
+/// Encodes an object that is not a document. `siblings` has the versions to write, in the order of their dots.
 pub(crate) fn encode(object: &Object, siblings: &[&Sibling]) -> Bytes {
     // The first pass only counts the bytes, so that the buffer is allocated once.
     let mut length = Length::default();
@@ -140,7 +140,7 @@ fn body_len(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     }
 }
 
-/// Decodes an envelope without verifying the checksum, so the bytes of the values are not read.
+/// Decodes an envelope that is already known to be intact. It skips the checksum, and so does not read the values.
 pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError> {
     let body_len = body_len(envelope)?;
     let mut reader = Reader::new(&envelope[..body_len]);
@@ -267,8 +267,8 @@ fn put_object(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
     }
 }
 
-/// Writes a dot as the index of its actor in the context and the distance from the actor's highest counter. Most dots
-/// take two bytes.
+/// Writes a dot as the index of its actor in the context and the distance from the actor's highest counter. With the
+/// context `{A: 9, B: 500}`, the dot B:498 is written as 1 and 2. Most dots take two bytes.
 fn put_dot(sink: &mut impl Sink, context: &CausalContext, dot: Dot) {
     let index = context.actors().position(|(actor, _)| actor == dot.actor);
     sink.put_varint(index.expect("an object's context covers the dots of its siblings") as u64);
@@ -391,7 +391,7 @@ pub(crate) fn read_sibling(
         return Err(EnvelopeError::Content("an intent where there can be none"));
     }
 
-    // The fields are read in the order in which they stand here, which must be the order of the format.
+    // Rust evaluates these fields from top to bottom, so they must stay in the order that `put_sibling` writes.
     let modified_us = reader.u64()?;
     let metadata = Metadata {
         modified_us,
@@ -413,7 +413,7 @@ pub(crate) fn read_sibling(
     Ok(Sibling { dot, value, metadata })
 }
 
-/// Writes the recent requests that a register's version lists. Counters and times are relative to the version's.
+/// Writes a register's past writes. Counters and times are relative to the version's. `sum` is an increment's total.
 fn put_past_writes(sink: &mut impl Sink, sibling: &Sibling) {
     let past_writes = &sibling.metadata.past_writes;
     sink.put_varint(past_writes.len() as u64);

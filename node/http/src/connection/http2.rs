@@ -56,6 +56,9 @@ tokio::task_local! {
 }
 
 /// Serves one connection until it ends. Once `drain` is true or the node is not ready, it takes no further requests.
+///
+/// `permit` is this connection's share of the node's limit on connections. It is told when the connection is idle, so
+/// that the node can close it to make room for a new one.
 pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     client: Option<SocketAddr>,
@@ -79,6 +82,7 @@ pub(crate) async fn serve(
 
             // On a busy worker, this delays a 429, so that a client that retries at once cannot use up the processor.
             http.state().refusals.wait(response.status(), &open.activity.last_refusal).await;
+            // Rare: the node cannot serve. The loop below then asks the client to close the connection.
             if dismissal::ends_connection(http.state().service(), response.status()) {
                 open.activity.dismissed.notify_one();
             }
@@ -93,8 +97,10 @@ pub(crate) async fn serve(
     tokio::pin!(connection);
 
     let age = AgeLimit::new(&limits, client);
+    // Whether the client has been told to send no more requests. That happens only once.
     let mut is_ending = false;
     loop {
+        // An arm that returns closes the connection at once. One that yields true begins a graceful shutdown.
         let should_shut_down = tokio::select! {
             biased;
             ended = connection.as_mut() => {
@@ -107,7 +113,8 @@ pub(crate) async fn serve(
             () = activity.dismissed.notified(), if !is_ending => true,
             // The node is at its limit on connections, and a new one takes the place of this one.
             () = permit.close_requested() => return,
-            // A sleep that allows for pauses of this process, so that the client is not blamed for them.
+            // The periodic check. A timeout on a future that never ends is a sleep, and this one allows for pauses of
+            // this process, so that the client is not blamed for them.
             _ = client_timeout(CHECK_INTERVAL, pending::<()>()) => {
                 // Dismiss the client while the node is not ready, but only after its first request, so that it gets a
                 // response.
@@ -163,7 +170,10 @@ impl<F: Future + Send + 'static> Executor<F> for StreamExecutor {
 /// How long the client of a stream may still pause while it reads the response.
 ///
 /// Each pause uses up some of this allowance, and each piece of the response adds to it. So a client that reads a
-/// little now and then cannot keep a response in memory for hours. The guard applies the same rule to HTTP/1.
+/// little now and then cannot keep a response in memory for hours. HTTP/1 has the same rule.
+///
+/// By default, one pause may last 30 s, the allowance starts at 300 s, and a piece of 16 KiB adds 1 s. A client that
+/// takes a piece every 11 s loses 10 s with each, and its stream is reset after about 30 pieces.
 struct Patience {
     /// The longest single pause.
     stall: Duration,
@@ -244,7 +254,8 @@ impl ConnectionActivity {
         self.state.lock().has_served
     }
 
-    /// Whether the connection has had no request for too long. Before its first request, the head timeout applies.
+    /// Whether the connection has had no request for too long. Before its first request, the limit is the time that a
+    /// client has for sending a request's headers (`head_timeout`).
     fn is_idle_too_long(&self, limits: &HttpLimits, now: Instant) -> bool {
         let state = self.state.lock();
         let idle_max = if state.has_served { limits.idle() } else { limits.head_timeout() };
@@ -292,6 +303,8 @@ impl hyper::body::Body for SentBody {
     type Error = <Body as hyper::body::Body>::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        // This poll shows that the client has taken the previous piece. A wait for `body` below is the node's own, and
+        // is not charged to the client.
         self.patience.note_taken(Instant::now());
 
         if self.rest.is_empty() {

@@ -14,8 +14,20 @@
 //!   automatically.
 //! - Every GET also gets a HEAD, which is the same without bodies. The key `head` has any further differences.
 //!
+//! For example, the table has `GET /v1/buckets` with the handler `getBuckets`, and a YAML file has:
+//!
+//! ```text
+//! operations:
+//!   getBuckets:
+//!     responses: {200: {json: $BucketList}}
+//! ```
+//!
+//! This becomes the `get` and the `head` of the path `/v1/buckets`, each with errors such as 400 and 401. The 200 of
+//! the `get` has a JSON body with the schema `#/components/schemas/BucketList`.
+//!
 //! The document is built from YAML values rather than JSON values, because they keep their keys in order. The order
-//! matters: generated clients prefer the first content type, for example.
+//! matters: generated clients prefer the first content type, for example. An assignment such as `value["a"]["b"] = x`
+//! creates the missing mappings on its way, even if `value` is null.
 
 mod schemas;
 
@@ -68,6 +80,7 @@ fn build() -> Value {
         let mut item = path_item(path, take(&mut path_extras, path.template));
         let mut has_operations = false;
         for route in path.routes {
+            // The handler's name, such as `getBuckets`. It is also the `operationId`.
             let id = format!("{:?}", route.handler);
 
             // Some routes have no description, because OpenAPI cannot express them. The method LOCK is an example.
@@ -180,7 +193,7 @@ fn complete_responses(route: &Route, mut operation: Value, errors: &Value) -> Va
         responses.push((status.into(), format!("${name}").into()));
     }
 
-    // Requests on keys, and the deletion of a bucket, can get a warning about a likely mistake.
+    // Requests on keys (`is_of_data`), and the deletion of a bucket, can get a warning about a likely mistake.
     let can_warn = route.is_of_data() || matches!(route.handler, Handler::deleteBucket);
     if can_warn {
         for (_, response) in &mut responses {
@@ -197,7 +210,8 @@ fn complete_responses(route: &Route, mut operation: Value, errors: &Value) -> Va
     operation
 }
 
-/// The names of the errors that follow from a route's row in the table, and from whether it takes a body.
+/// The entries of `errors.yaml` that a route gets without listing them. They depend on whether it needs an access token
+/// (`need`), needs a node that is in a cluster, and takes a body.
 fn implied_errors(route: &Route, operation: &Value) -> Vec<&'static str> {
     let mut names = vec!["BadRequest", "TooLong", "HeadTooLarge"];
     if route.need != RequiredAccess::Nothing {

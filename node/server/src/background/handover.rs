@@ -1,11 +1,14 @@
 //! The handover of a drained node: it copies to other nodes the data that only it may have, so that it can stop and its
 //! disk can be replaced (docs/internals/health.md#stopping-safely).
 //!
+//! For example, with W=1, n1 may have acknowledged a write that has not reached n2 and n3. Replacing n1's disk would
+//! lose it.
+//!
 //! A handover has three steps, and reports its progress to the [`DrainState`]:
 //!
 //! 1. It waits until hinted handoff has delivered the hints that may be the only copies of their writes.
-//! 2. It waits until this node's *late writes* have been moved to the bucket `rondo.late-writes`. These are writes that
-//!    were acknowledged by a node that had missed a change of their bucket's mode.
+//! 2. It waits until this node has no *late writes*, which are rare. It acknowledged these while it was unaware of a
+//!    change of their bucket's mode. They are set aside on its disk until they are copied to `rondo.late-writes`.
 //! 3. It pushes each partition to one other replica.
 //!
 //! One pass is enough, even while clients keep writing. From the start of the drain, the node acknowledges no write
@@ -47,7 +50,8 @@ pub(crate) async fn run(drain: Arc<DrainState>, anti_entropy: Arc<AntiEntropy>, 
         let number = drain.until_drained().await;
         let job = HandoverJob { drain: &drain, number, anti_entropy: &anti_entropy };
 
-        // Only the end of the drain completes the `select!`, so there is one handover for each drain.
+        // After the handover, `pending` waits forever. So only the end of the drain completes the `select!`, and there
+        // is one handover for each drain.
         let handing_over = async {
             worker.work(job.hand_over()).await;
             pending().await
@@ -70,6 +74,8 @@ pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hi
         return true;
     }
 
+    // This node is a replica too. Its stored row has the write if it *dominates* the hint, which means that merging the
+    // hint would change nothing. If that cannot be checked, the hint may be the only copy.
     let Ok(Some(row)) = store.row(hint.key.row()) else { return true };
     match (Object::decode(&row), Object::decode(&hint.object)) {
         (Ok(row), Ok(hint)) => !row.dominates(&hint),
@@ -101,6 +107,7 @@ impl HandoverJob<'_> {
         self.await_hints().await;
         self.await_late_writes().await;
 
+        // `mutant` is always false outside the simulator.
         if !mutant("stops with the only copies") {
             self.copy_partitions().await;
         }
@@ -112,7 +119,8 @@ impl HandoverJob<'_> {
         self.drain.report(self.number, handover);
     }
 
-    /// Waits until handoff has delivered the hints that may be the only copies of their writes.
+    /// Waits until the hints that may be the only copies of their writes are gone. This delivers nothing itself: it
+    /// reads each page of hints again until hinted handoff has delivered and removed all such hints on it.
     async fn await_hints(&self) {
         // The *targets* are the replicas for which this node keeps hints. They are unknown for as long as some hints
         // cannot be read.
@@ -226,7 +234,7 @@ impl HandoverJob<'_> {
     }
 
     /// Pushes to a peer the ranges in `left` that it stores too, and moves each of them from `left` to `copied`. Stops
-    /// at the first failure.
+    /// at the first failure. A push sends only what the peer lacks, and returns true if the peer then has everything.
     async fn copy_to(
         &self,
         view: &Arc<View>,

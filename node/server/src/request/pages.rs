@@ -4,7 +4,13 @@
 //! time, so that they leave the disk free for other requests. The other pages wait in a bounded queue.
 //!
 //! The file also slows down the listings that this node coordinates: while pages are queued, `wait_for_turn` holds a
-//! new listing back. It does so only while the disk is *quick*, that is, neither hung nor far behind.
+//! new listing back. There are three semaphores:
+//!
+//! | semaphore | taken by | permits | if none is free |
+//! |---|---|---|---|
+//! | `admitted` | a page, while it is queued or read | 1 | the page is refused |
+//! | `reading` | a page, while it is read | 1 to 8, by its rows | the page waits: this is the queue |
+//! | `turns` | a listing, before it requests pages | the only one | the listing waits |
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,7 +47,11 @@ pub(crate) struct Pages {
     reading: Arc<Semaphore>,
     /// The single permit for which the listings that this node coordinates queue in [`Self::wait_for_turn`].
     turns: Semaphore,
-    /// Until when the disk counts as quick. It is set anew whenever the read of a page begins.
+    /// Until when the disk counts as *quick*: neither hung nor far behind. Listings are held back only for a quick
+    /// disk.
+    ///
+    /// Each page that begins to be read sets this to `HUNG_DISK_AFTER` from now, so it runs out if the queue stops
+    /// moving. A page that was queued for `QUEUE_WAIT_MAX` sets it to now instead.
     quick_until: Mutex<Instant>,
 }
 
@@ -63,13 +73,15 @@ impl Pages {
     /// So in an overload, a listing waits here and not for its pages, where the wait would make replicas seem late
     /// (`docs/internals/requests.md#overload`).
     pub(crate) async fn wait_for_turn(&self) {
+        // The usual case: no page is queued.
         if self.reading.available_permits() > 0 {
             return;
         }
 
         let _turn = self.turns.acquire().await;
 
-        // The semaphore is fair, so this permit arrives once the pages that are queued now have begun.
+        // The semaphore is fair, so this permit arrives once the pages that are queued now have begun. The permit
+        // itself is not needed, and is released at once.
         let mut after_the_queue = pin!(self.reading.acquire());
         loop {
             // No listing waits for a disk that hangs or is far behind, because other replicas can respond.
@@ -78,13 +90,14 @@ impl Pages {
                 return;
             }
 
+            // After a timeout, the loop checks whether another page has begun meanwhile, and extended `quick_until`.
             if timeout_at(quick_until, &mut after_the_queue).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Waits until a page of so many rows may be read.
+    /// Waits until a page of so many rows may be read, and updates `quick_until`.
     async fn begin(&self, rows: u32) -> Result<OwnedSemaphorePermit, Refusal> {
         let queued_at = Instant::now();
         let permits = rows.div_ceil(ROWS_PER_PERMIT).clamp(1, PERMITS_PER_LARGE_PAGE);

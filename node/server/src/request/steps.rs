@@ -1,7 +1,8 @@
 //! Records what a request waited for, so that the log of slow requests can say why it was slow.
 //!
-//! The driver notes each message and event of a request as a step. Only if the request turns out to be slow are the
-//! steps put into words, such as "asked n2 1.0 ms, local disk 3.0 ms, n2 did not respond 900.0 ms".
+//! The driver, which does the I/O of a request's state machine, notes each message and event as a step. Only if the
+//! request turns out to be slow are the steps put into words, such as "asked n2 1.0 ms, local disk 3.0 ms, n2 did not
+//! respond 900.0 ms". Each time (`after`) counts from the beginning of the request, and is not the length of the step.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -28,11 +29,11 @@ enum Step {
     Queued,
     /// An operation on this node's own disk has ended.
     Disk,
-    /// This node has decided on a request as its leader.
+    /// This node has decided on a request as the leader of a linearizable key.
     Decided,
     /// The election of a leader has ended.
     Election,
-    /// The request has tried something else, because the responses were late.
+    /// A timer of the request has fired (`Wake`), because responses were late. It is shown as "stopped waiting".
     Retried,
 }
 
@@ -51,9 +52,12 @@ impl RequestSteps {
         match event {
             Event::Reply { from, result: Ok(_) } => self.push(after, Step::Answered(*from)),
             Event::Reply { from, result: Err(_) } => self.push(after, Step::Failed(*from)),
+            // The local store has accepted the write, which is not durable yet.
             Event::Updated(Ok(_)) => self.push(after, Step::Queued),
             Event::Wake => self.push(after, Step::Retried),
+            // These events are not shown.
             Event::MayHedge(_) | Event::Moved(_) | Event::CaughtUp(_) | Event::Permission(_) => {}
+            // All others come from the local store: a read, write, merge or hint has ended, or was refused or given up.
             _ => self.push(after, Step::Disk),
         }
     }
@@ -112,7 +116,7 @@ fn name_of(node: NodeId, topology: &Topology) -> String {
 }
 
 impl Driver {
-    /// Describes what a request waited for, if it was slow.
+    /// Describes what a request waited for, if it was slow: it took at least `self.slow`, if that limit is set.
     pub(crate) fn slow_steps(&self, steps: &RequestSteps, took: Duration) -> Option<Box<str>> {
         let is_slow = self.slow.is_some_and(|limit| took >= limit);
         if !is_slow {

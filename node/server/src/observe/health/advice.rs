@@ -1,9 +1,14 @@
 //! Turns the cluster's problems into the text of its status, and shortens long lists. This is the last step in building
 //! the status.
 //!
-//! The status describes the problems in three ways. The *verdict* sums up the cluster in a sentence or two. The
-//! *reasons* say why it is not healthy. The *advice* lists each problem with its remedy. The text depends on the
-//! [`Audience`], because a client may not be allowed to know the names of some buckets, keys and access tokens.
+//! The status describes the problems in three ways. For example, if n2 is down:
+//!
+//! - The *verdict* sums up the cluster in a sentence or two: "1 of 3 nodes is down; some keys are under-replicated."
+//! - The *reasons* say why it is not healthy: one sentence says that n2 is down.
+//! - The *advice* lists each problem with its remedy: what the operator can do about n2.
+//!
+//! `cluster.health` is already set, to "healthy", "degraded" or "unavailable". The text depends on the [`Audience`],
+//! because a client may not be allowed to know the names of some buckets, keys and access tokens.
 //!
 //! A `Check` is the category under which a problem is reported, such as a slow disk. The advice leaves out a problem
 //! that is only a *symptom* of another one.
@@ -33,6 +38,8 @@ pub(super) fn describe(
     cluster.advice = advice(cluster, problems, largest, audience);
 }
 
+/// One sentence for each problem that makes the cluster unhealthy (`is_reason`). A missing quorum is not among them,
+/// because it is only the effect of others.
 fn reasons(problems: &[Problem], audience: &dyn Audience) -> Vec<String> {
     let mut reasons = Vec::new();
     let mut seen = BTreeSet::new();
@@ -51,6 +58,7 @@ fn reasons(problems: &[Problem], audience: &dyn Audience) -> Vec<String> {
     reasons
 }
 
+/// One text for each member that delays the removal of deleted and expired objects from disk.
 fn reaping_delays(problems: &[Problem]) -> Vec<String> {
     let delays = problems.iter().filter_map(|problem| match problem {
         Problem::ReapingDelayed { member, delay } => Some(delay_in_words(member, *delay)),
@@ -76,6 +84,7 @@ fn advice(cluster: &Cluster, problems: &[Problem], largest: &[(String, u64)], au
             continue;
         }
 
+        // A problem that can occur hundreds of times is listed `LISTED_MAX` times per check. The rest are only counted.
         if can_be_many(problem)
             && let Some(check) = problem.check()
         {
@@ -130,7 +139,8 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
     let member_named = |name: &str| cluster.members.iter().find(|member| member.name == name);
 
     match problem {
-        // The member is running behind a network fault, so the operator should neither start it nor remove it.
+        // `Absent` means that a member is down or fails requests. This one is running behind a network fault, so the
+        // operator should neither start it nor remove it.
         Problem::Absent { member, .. } if all.iter().any(|other| cuts_off(other, member)) => true,
 
         // A region that is down gets one piece of advice for all its members.
@@ -139,7 +149,7 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
             cluster.regions.iter().any(|region| Some(&region.name) == its_region && region.up == 0)
         }
 
-        // The member itself reports why it fails requests.
+        // The member fails requests, and itself reports a likely cause: one of these checks fails there.
         Problem::Absent { member, why: Absence::Failing, .. } => {
             let causes = [Check::SlowDisk, Check::HungDisk, Check::Stalls];
             member_named(member).is_some_and(|member| fails_any(member, &causes))
@@ -162,7 +172,7 @@ fn cuts_off(problem: &Problem, member: &str) -> bool {
     match problem {
         // A *narrow* path is one that loses large packets.
         Problem::NarrowPath { peer } => peer == member,
-        // An isolated member reaches no other member.
+        // Some member has narrow paths to all its peers. This is taken as the cause, whichever member is absent.
         Problem::Isolated { .. } => true,
         _ => false,
     }
@@ -191,7 +201,8 @@ fn largest_buckets(largest: &[(String, u64)], audience: &dyn Audience) -> Option
 }
 
 /// The state of the cluster in a sentence or two. The cluster has `members` members, of which `down` are down.
-/// `do_defaults_fail` says whether a bucket without properties would lack its quorum.
+/// `do_defaults_fail` says whether a bucket with the default N, R and W would lack its quorum. Call this after
+/// `describe`, because it reads `cluster.advice`.
 pub(super) fn verdict(cluster: &Cluster, down: usize, members: usize, do_defaults_fail: bool) -> Vec<String> {
     if cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical) {
         return vec!["Requests for some keys fail.".into()];

@@ -4,9 +4,12 @@
 //! Each check looks at the present state, so a problem disappears as soon as its cause does. The checks for work that
 //! is stuck also need to know for how long nothing has changed, which a [`Standstill`] remembers between two calls.
 //!
-//! The stuck work can be hints, votes or a *move*: the copying of partitions to new replicas after the members or an N
-//! have changed. The checks are methods of `Reporter`, the one object in each node that reports on its state. Its field
-//! `parts` holds the node's components.
+//! For example, the check of hints passes it the number of hints delivered so far. If that stays at 120 for 30 s while
+//! hints wait for a member that is up, they are stuck. Votes and *moves* are checked in the same way. A move copies
+//! partitions to new replicas after the members or an N have changed.
+//!
+//! The checks are methods of `Reporter`, the one object in each node that reports on its state. Its field `parts` holds
+//! the node's components, and `checks` is the `Checks` below.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -71,7 +74,8 @@ impl<Mark> Default for Standstill<Mark> {
 }
 
 impl<Mark: PartialEq> Standstill<Mark> {
-    /// Records the present mark, and returns for how long it has been the same. `None` means that there is no work.
+    /// Records the present mark, and returns for how long it has been the same. A mark of `None` means that there is
+    /// no work, and the result is then zero.
     fn note(&mut self, mark: Option<Mark>, now: Now) -> Duration {
         if let Some((last_mark, since)) = &self.0
             && mark.as_ref() == Some(last_mark)
@@ -96,11 +100,12 @@ impl Reporter {
 
         OwnFindings {
             problems: self.problems(&view),
+            // The partitions that wait for a refill, so that this node's reads there do not count for a quorum.
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
+            // Only the node that collects the findings sets this, for a member that does not respond.
             is_silent: false,
             lags: self.lags(),
-            // The regions that this node cannot reach, and the `untrusted` partitions in which some reads already
-            // count.
+            // The regions that this node cannot reach, and the exceptions to `untrusted`.
             reach: Some(self.reach()),
             // The replicas that this node knows to lack writes.
             backlogs: self.parts.anti_entropy.backlog_report().backlogs,
@@ -111,7 +116,8 @@ impl Reporter {
         let own_name = name_of(view, view.this());
         let store = self.parts.store.status();
 
-        // The disk, the network and the process, beginning with what the health monitor has found.
+        // The disk, the network and the process, beginning with what the health monitor has found, such as a slow
+        // disk or a path that loses large packets.
         let own_health = self.parts.membership.health.verdict();
         let mut problems = Vec::from_iter(own_health.findings.iter().map(|found| verdict::problem(view, *found)));
         if let Some(trouble) = store.data_trouble() {
@@ -162,10 +168,11 @@ impl Reporter {
         Reach { silent_regions: self.parts.regions.silent(), partly_trusted }
     }
 
-    /// How many seconds each other region is behind this node.
+    /// How many seconds each other region is behind this node. The call also records when a region stops responding.
     pub(super) fn lags(&self) -> Lags {
         let Some(view) = self.view() else { return Lags::new() };
 
+        // For each node, the age of the oldest write that it has missed.
         let missed = self.parts.anti_entropy.missed_writes(&view);
         let missed_ages = BTreeMap::from_iter(missed.into_iter().map(|(node, missed)| (node, missed.age.as_secs())));
         self.checks.outages.lock().lags(&view, &missed_ages, &self.parts.regions.silent(), self.parts.clock.now())
@@ -198,6 +205,7 @@ impl Reporter {
     }
 
     fn wrong_clock(&self, own_name: &str) -> Option<Problem> {
+        // How far the machine's clock is ahead (or behind, if negative). It is 0 within the tolerance.
         let error_us = self.parts.store.clock().error_us();
         if error_us == 0 {
             return None;
@@ -243,7 +251,8 @@ impl Reporter {
         let stuck = self.stuck_move(view, own_name);
         let paused = self.parts.forecaster.paused_copies(own_name, store);
 
-        // If the lack of space holds up the move, both describe the same problem, and `paused` also has its cause.
+        // `paused` is itself a `MoveStuck` if the lack of space holds up a move. It then replaces `stuck`, which would
+        // report the same move without naming that cause.
         if matches!(paused, Some(Problem::MoveStuck { .. })) {
             return Vec::from_iter(paused);
         }
@@ -251,6 +260,8 @@ impl Reporter {
         [stuck, paused].into_iter().flatten().collect()
     }
 
+    /// Reports a move that has made no progress for `STUCK_AFTER` if there is a likely cause: a blocked copy, or a
+    /// member that is down. Without one, it is reported only after `MOVE_STUCK_AFTER`.
     fn stuck_move(&self, view: &View, own_name: &str) -> Option<Problem> {
         let topology = view.topology();
         let progress = self.parts.transfers.progress();
