@@ -286,8 +286,8 @@ impl PartitionReader<'_> {
     /// Decodes a row if it is intact, belongs to the backup, and was not returned yet, and marks it as returned.
     /// Without an index, every intact row is accepted.
     fn accept(&mut self, row_key: Bytes, envelope: &Bytes) -> Option<(Key, Object)> {
-        // A row key is the token, the bucket and the key. `from_row` trusts the stored token, and `new` computes it
-        // again, so a difference shows that the row key is damaged.
+        // A row key is the token, the bucket and the key. The token is the hash of the other two, and so serves as a
+        // checksum: a row key is accepted only if computing the token again gives the same result.
         let stored = Key::from_row(row_key).ok()?;
         let key = Key::new(stored.bucket(), stored.key()).ok()?;
         if key.row() != stored.row() {
