@@ -49,10 +49,7 @@ pub(super) enum Replacing<'a> {
 
     /// The versions that this context covers, on the condition that the key has this ETag. Without an ETag, the
     /// condition is that the key has no value.
-    IfUnchanged {
-        context: &'a str,
-        etag: Option<&'a str>,
-    },
+    IfUnchanged { context: &'a str, etag: Option<&'a str> },
 }
 
 /// Encodes the line that writes one version of a key. It begins like `{"op":"put","bucket":"carts","key":"ann",`, and
