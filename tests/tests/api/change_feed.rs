@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rondo_tests::watcher::{SOON, Watcher};
 use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
@@ -173,18 +174,13 @@ fn a_restore_is_writes_in_the_same_cluster_and_a_gap_in_another() {
     run("restore", &old[0]);
     assert_eq!(follower.clone().changes(&old[0]), ["put k"]);
 
-    // A feed recognises its ids by their last three digits. It uses 16 of those 1,000 values, which depend on the time
-    // when it began. If the old id happens to have one of them, take another cluster.
-    let last_digits = |id: &str| id.parse::<u64>().unwrap() % 1_000;
-    let new = eventually(SOON, "a feed with other ids", || {
-        let new = Cluster::start(1);
-        run("restore", &new[0]);
-        assert_eq!(new[0].get("/v1/buckets/b").json()["keep_changes"], 604_800);
+    // A feed rejects every id from before it began. The stamps of a new disk start a few seconds ahead of the clock.
+    let stamp = UNIX_EPOCH + Duration::from_micros(follower.id.parse::<u64>().unwrap() / 1_000);
+    let new = Cluster::start(1);
+    std::thread::sleep(stamp.duration_since(SystemTime::now()).unwrap_or_default());
 
-        let new_id = Follower::begin(&new[0], "b", json!({})).id;
-        let distance = (last_digits(&follower.id) + 1_000 - last_digits(&new_id)) % 1_000;
-        if distance < 16 { Err(format!("{new_id} is like {}", follower.id)) } else { Ok(new) }
-    });
+    run("restore", &new[0]);
+    assert_eq!(new[0].get("/v1/buckets/b").json()["keep_changes"], 604_800);
     assert_eq!(follower.changes(&new[0]), ["gap"]);
 }
 
