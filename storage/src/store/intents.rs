@@ -39,6 +39,18 @@ impl Registers<'_> {
         Ok(found)
     }
 
+    /// Like [`intents`](Self::intents), but returns only the keys that `is_wanted` accepts.
+    pub fn intents_where(
+        &self,
+        after: Option<&Key>,
+        count: usize,
+        is_wanted: impl Fn(&Key) -> bool,
+    ) -> Result<Vec<(Key, Lock)>, StoreError> {
+        let mut found = self.intents(after, count)?;
+        found.retain(|(key, _)| is_wanted(key));
+        Ok(found)
+    }
+
     /// A number that changes whenever this disk stores the intent of a writing transaction. `None` if it never has.
     ///
     /// A backup compares this number, the *mark*, from before and after its copy, to learn whether such a transaction

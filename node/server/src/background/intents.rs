@@ -88,9 +88,12 @@ impl Sweeper {
         let driver = &self.driver;
         let _job = self.worker.job();
 
-        let store = driver.local.store().clone();
+        let lister = driver.clone();
         let after = self.page_after.clone();
-        let listing = spawn_blocking(move || store.registers().intents(after.as_ref(), INTENTS_MAX));
+        let listing = spawn_blocking(move || {
+            let is_replicated = |key: &Key| is_replica_of(&lister, key);
+            lister.local.store().registers().intents_where(after.as_ref(), INTENTS_MAX, is_replicated)
+        });
         let Ok(Ok(intents)) = listing.await else {
             self.worker.failed("the intents on this disk could not be read");
             return;
@@ -102,11 +105,9 @@ impl Sweeper {
 
         let seen_before = std::mem::take(&mut self.first_seen);
         for (key, lock) in intents {
-            if is_replica_of(driver, &key) {
-                let id = (key, lock.serial);
-                let since = seen_before.get(&id).copied().unwrap_or(now);
-                self.first_seen.insert(id, since);
-            }
+            let id = (key, lock.serial);
+            let since = seen_before.get(&id).copied().unwrap_or(now);
+            self.first_seen.insert(id, since);
         }
 
         // A transaction on large values gets more time, because aborting it would only make it start again.
