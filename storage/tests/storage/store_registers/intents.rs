@@ -99,6 +99,22 @@ fn an_envelope_has_one_encoding_with_any_intent_and_a_summary_has_no_value_of_it
     }
 }
 
+/// The sweeper does not want the intents of partitions that have moved away.
+#[test]
+fn unwanted_intents_do_not_hide_later_ones() {
+    let mut keys = [key("pear"), key("plum")];
+    keys.sort();
+    let [first, last] = keys;
+
+    let store = leader(&TestClock::at(NOW_US), &first);
+    laid(&evaluated(&store, &first, prepare(put("new"), None)));
+    lead(&store, &last, 2);
+    laid(&decide(&store, &proposal(&last, prepare(put("new"), None)), 2, None));
+
+    let page = store.registers().intents_where(None, 1, |key| *key != first).unwrap();
+    assert_eq!(Vec::from_iter(page.into_iter().map(|(key, _)| key)), [last]);
+}
+
 #[test]
 fn a_row_is_not_reaped_while_it_has_an_intent() {
     let (clock, pear, later_us) = (TestClock::at(NOW_US), key("pear"), NOW_US + 100_000_000);
