@@ -18,6 +18,17 @@ impl Registers<'_> {
     /// Returns the keys after `after` that have an intent on this disk, in the order of their rows. There are fewer
     /// than `count` only if no more follow. Waits for the disk.
     pub fn intents(&self, after: Option<&Key>, count: usize) -> Result<Vec<(Key, Lock)>, StoreError> {
+        self.intents_where(after, count, |_| true)
+    }
+
+    /// Like [`intents`](Self::intents), but returns only the keys that `is_wanted` accepts. The others do not count
+    /// towards `count`.
+    pub fn intents_where(
+        &self,
+        after: Option<&Key>,
+        count: usize,
+        is_wanted: impl Fn(&Key) -> bool,
+    ) -> Result<Vec<(Key, Lock)>, StoreError> {
         // Appending a zero byte to a key gives the smallest key after it.
         let mut from = match after {
             Some(key) => [&intent_row(key.row())[..], &[0]].concat(),
@@ -31,23 +42,13 @@ impl Registers<'_> {
             from = [last, &[0][..]].concat();
 
             for (entry, _) in &entries {
-                if let Some(intent) = self.intent_of(entry)? {
-                    found.push(intent);
+                if let Some((key, lock)) = self.intent_of(entry)?
+                    && is_wanted(&key)
+                {
+                    found.push((key, lock));
                 }
             }
         }
-        Ok(found)
-    }
-
-    /// Like [`intents`](Self::intents), but returns only the keys that `is_wanted` accepts.
-    pub fn intents_where(
-        &self,
-        after: Option<&Key>,
-        count: usize,
-        is_wanted: impl Fn(&Key) -> bool,
-    ) -> Result<Vec<(Key, Lock)>, StoreError> {
-        let mut found = self.intents(after, count)?;
-        found.retain(|(key, _)| is_wanted(key));
         Ok(found)
     }
 

@@ -88,6 +88,7 @@ impl Sweeper {
         let driver = &self.driver;
         let _job = self.worker.job();
 
+        // The intents of other nodes' keys must take no room in the page, or they could hide all later ones.
         let lister = driver.clone();
         let after = self.page_after.clone();
         let listing = spawn_blocking(move || {
@@ -133,7 +134,7 @@ impl Sweeper {
 
         // Usually all intents fit in one page, and every sweep starts at the beginning. The four cases are, in order:
         // 1. The page is full, so more intents may follow. Continue after the last one that was overdue.
-        // 2. The page is not full, so it is taken to be the last. Start again at the beginning.
+        // 2. The page is not full, so it is the last. Start again at the beginning.
         // 3. The page is empty. Start again too.
         // 4. Nothing is overdue yet. List the same page again, because `first_seen` remembers only one page: if the
         //    sweeps moved on, its intents would never grow old.
