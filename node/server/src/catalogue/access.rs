@@ -467,6 +467,42 @@ mod tests {
         assert_eq!(found(&token, 99), Err(TokenRefused::Unknown));
     }
 
+    /// Entries that have only this token.
+    fn entries_with(token: &AccessToken) -> Registry {
+        let mut entries = Registry::default();
+        let writes = TokenChange::create("ci", token, grant(&[Scope::Read], &["*"])).entries(&entries, 0).unwrap();
+        for (name, value) in writes {
+            entries.set(&name, value, NodeId(1), 1).unwrap();
+        }
+        entries
+    }
+
+    #[test]
+    fn a_token_that_is_revoked_and_restored_within_one_save_is_accepted() {
+        let token = AccessToken::new(&[1; 20]);
+        let valid = entries_with(&token);
+        let tokens = AccessTokens::new(&[]);
+        tokens.take(&valid);
+
+        tokens.revoke_missing(&Registry::default());
+        tokens.revoke_missing(&valid);
+        assert!(tokens.find(token.as_str(), 0).is_err(), "only a revocation takes effect before it is on disk");
+
+        tokens.take(&valid);
+        assert!(tokens.find(token.as_str(), 0).is_ok());
+    }
+
+    #[test]
+    fn a_token_that_is_revoked_while_it_is_being_saved_is_refused() {
+        let token = AccessToken::new(&[1; 20]);
+        let revoked = Registry::default();
+        let tokens = AccessTokens::new(&[]);
+
+        tokens.revoke_missing(&revoked);
+        tokens.take(&entries_with(&token));
+        assert!(tokens.find(token.as_str(), 0).is_err());
+    }
+
     #[test]
     fn revoked_tokens_leave_room_for_new_ones() {
         let mut registry = Registry::default();
