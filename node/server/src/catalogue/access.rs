@@ -171,7 +171,7 @@ pub struct RequestSender {
     /// What the token allows.
     pub grant: Grant,
     hash: [u8; 32],
-    /// Whether a newer catalogue, which is not on this node's disk yet, has revoked the token. Set by `revoke_missing`.
+    /// Whether a newer catalogue, which is not on this node's disk yet, has revoked the token.
     is_revoked: AtomicBool,
     /// Enforces the limits on the token's traffic, and remembers how much of them was used.
     pub rate: RateLimits,
@@ -296,12 +296,16 @@ impl AccessTokens {
         self.of_files.store(Arc::new(of_files.iter().map(FileToken::sender).collect()));
     }
 
-    /// Rebuilds `known` from these entries of the catalogue. An entry that this release cannot read allows nothing.
-    pub(crate) fn take(&self, entries: &dyn Entries) {
+    /// Rebuilds `known` from the entries that are on disk. An entry that this release cannot read allows nothing.
+    ///
+    /// `newest` has the latest entries that this node has heard of. They may have revoked or restored a token while
+    /// `durable` was being saved, so they decide which tokens are revoked.
+    pub(crate) fn take(&self, durable: &dyn Entries, newest: &dyn Entries) {
+        let valid_hashes = hashes_in(newest);
         let before = self.known.load();
         let mut known = HashMap::new();
 
-        for (entry, text) in tokens_in(entries) {
+        for (entry, text) in tokens_in(durable) {
             let Some((TokenEntry { name, grant, .. }, hash)) = parse_with_hash(text) else {
                 tracing::warn!(entry, "cannot read an access token written by another release, so it grants no access");
                 continue;
@@ -312,6 +316,7 @@ impl AccessTokens {
                 Some(old) if old.name == name && old.grant == grant => old.clone(),
                 _ => RequestSender::new(name, grant, hash),
             };
+            sender.is_revoked.store(!valid_hashes.contains(&hash), Ordering::Relaxed);
             known.insert(table_key(&hash), sender);
         }
 
@@ -321,8 +326,7 @@ impl AccessTokens {
     /// Refuses the tokens that a newer catalogue lacks, from now on. This is called before that catalogue is durable,
     /// so that a revocation takes effect even if the disk hangs or fails.
     pub(crate) fn revoke_missing(&self, newest: &dyn Entries) {
-        let tokens = tokens_in(newest).filter_map(|(_, text)| parse_with_hash(text));
-        let valid_hashes: HashSet<_> = tokens.map(|(_, hash)| hash).collect();
+        let valid_hashes = hashes_in(newest);
 
         for sender in self.known.load().values() {
             if !valid_hashes.contains(&sender.hash) {
@@ -384,6 +388,12 @@ pub(crate) fn is_token(entry: &str) -> bool {
 /// The name and the text of each entry that holds a token.
 fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
     entries.starting_with(ENTRY_PREFIX)
+}
+
+/// The hashes of the tokens that this release can read.
+fn hashes_in(entries: &dyn Entries) -> HashSet<[u8; 32]> {
+    let tokens = tokens_in(entries).filter_map(|(_, text)| parse_with_hash(text));
+    tokens.map(|(_, hash)| hash).collect()
 }
 
 /// Parses a token's entry, and decodes its hash. `None` if this release cannot read either.
@@ -454,7 +464,7 @@ mod tests {
         assert!(created.len() == 1 && !created[0].1.as_ref().unwrap().contains(token.as_str()));
         assert!(change(&mut registry, create()).is_empty(), "the name is taken");
         registry.set("fruit", Some("{}".into()), NodeId(1), 1).unwrap();
-        tokens.take(&registry);
+        tokens.take(&registry, &registry);
         let found = |token: &AccessToken, now_s| tokens.find(token.as_str(), now_s).map(|sender| sender.name.clone());
         assert_eq!((found(&token, 99), found(&token, 100)), (Ok("ci".into()), Err(TokenRefused::Expired)));
         assert_eq!(found(&of_secret, 100), Ok("(cluster secret)".into()));
@@ -463,7 +473,7 @@ mod tests {
         assert_eq!(tokens.all().len(), 1);
         assert_eq!(change(&mut registry, TokenChange::Revoke("ci".into())).len(), 1);
         assert!(change(&mut registry, TokenChange::Revoke("ci".into())).is_empty());
-        tokens.take(&registry);
+        tokens.take(&registry, &registry);
         assert_eq!(found(&token, 99), Err(TokenRefused::Unknown));
     }
 
@@ -482,13 +492,13 @@ mod tests {
         let token = AccessToken::new(&[1; 20]);
         let valid = entries_with(&token);
         let tokens = AccessTokens::new(&[]);
-        tokens.take(&valid);
+        tokens.take(&valid, &valid);
 
         tokens.revoke_missing(&Registry::default());
         tokens.revoke_missing(&valid);
         assert!(tokens.find(token.as_str(), 0).is_err(), "only a revocation takes effect before it is on disk");
 
-        tokens.take(&valid);
+        tokens.take(&valid, &valid);
         assert!(tokens.find(token.as_str(), 0).is_ok());
     }
 
@@ -499,7 +509,7 @@ mod tests {
         let tokens = AccessTokens::new(&[]);
 
         tokens.revoke_missing(&revoked);
-        tokens.take(&entries_with(&token));
+        tokens.take(&entries_with(&token), &revoked);
         assert!(tokens.find(token.as_str(), 0).is_err());
     }
 

@@ -414,7 +414,7 @@ impl Member {
             None => self.task.buckets.adopt_entries(&entries, &self.task.store),
         }
         // The access tokens take effect here, and gossip tells the peers which edition this node has.
-        self.task.access.take(&entries);
+        self.task.access.take(&entries, &catalogue.machine.table());
         self.gossip.set_catalogue(durable.votes.known.epoch());
 
         let has_fences = !self.task.buckets.fences().is_empty();

@@ -88,7 +88,7 @@ impl FormingNode {
         // Load the bucket properties and the access tokens from the registry, where an older cluster without a
         // catalogue keeps them. If there is a catalogue, `begin_catalogue` below replaces them.
         task.buckets.adopt_entries(&registry, &task.store);
-        task.access.take(&registry);
+        task.access.take(&registry, &registry);
         // The topology has the present N of each bucket whose N was changed.
         task.buckets.follow_topology(&chain.in_force, &task.store);
 

@@ -174,9 +174,15 @@ impl DurableState<Member> for RegistrySnapshot {
             return;
         }
 
-        // These calls replace the bucket properties and the access tokens that requests use.
+        // These calls replace the bucket properties and the access tokens that requests use. During an upgrade, the
+        // newest entries can be those of a complete catalogue that is not on disk yet.
         member.task.buckets.adopt_entries(&registry, &member.task.store);
-        member.task.access.take(&registry);
+        match &member.catalogue {
+            Some(catalogue) if catalogue.machine.state().known.is_complete() => {
+                member.task.access.take(&registry, &catalogue.machine.table());
+            }
+            _ => member.task.access.take(&registry, &member.registry.newest),
+        }
 
         // Both calls replace gossip's copy, and send the named entries with the next exchanges. `publish` also sends
         // them to some members at once.
