@@ -172,7 +172,8 @@ fn cuts_off(problem: &Problem, member: &str) -> bool {
     match problem {
         // A *narrow* path is one that loses large packets.
         Problem::NarrowPath { peer } => peer == member,
-        // Some member has narrow paths to all its peers. This is taken as the cause, whichever member is absent.
+        // An isolated member has narrow paths to all its peers, so it cannot tell which of them are really down. This
+        // affects only its own status: the peers see it as down, and do not collect its findings.
         Problem::Isolated { .. } => true,
         _ => false,
     }
