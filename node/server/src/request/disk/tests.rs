@@ -304,3 +304,15 @@ async fn writes_with_much_json_leave_the_threads_to_other_jobs() {
     bench.read(0);
     assert!(matches!((bench.next(), bench.disk.jobs_total()), (JobAnswer::Read(0, _), 1)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_refusals_of_both_pools_are_counted() {
+    let bench = Bench::new(1, AGES);
+    let disk = Disk::start(bench.store.clone(), Clock::start(), Duration::ZERO, Handle::current()).unwrap();
+
+    for closed in [&*disk, disk.bulky.as_deref().unwrap()] {
+        closed.pool.close();
+        closed.submit(ReadJob::new(key(), Epoch::ANY, |_| ()));
+    }
+    assert_eq!(disk.refused_total(), 2);
+}
