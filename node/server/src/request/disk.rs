@@ -208,9 +208,10 @@ impl Disk {
         self.pool.jobs_total.load(Ordering::Relaxed)
     }
 
-    /// Jobs that the ordinary pool has refused.
+    /// Jobs that either pool has refused since the start.
     pub(crate) fn refused_total(&self) -> u64 {
-        self.pool.refused_total.load(Ordering::Relaxed)
+        let of_bulky = self.bulky.as_deref().map_or(0, Self::refused_total);
+        self.pool.refused_total.load(Ordering::Relaxed) + of_bulky
     }
 
     /// Starts the watchdog task, unless it is running.
