@@ -310,6 +310,25 @@ fn damaged_tables_never_give_a_wrong_value() {
 }
 
 #[test]
+fn the_bytes_left_to_scrub_fall_with_every_step() {
+    // The first batch fills the memtable. There is only one table, so no merge can add to the pass.
+    let dir = tempfile::tempdir().unwrap();
+    let engine = DiskEngine::open(dir.path(), &EngineOptions { table_bytes: 1 << 20, ..tiny() }).unwrap();
+    for rows in [0..50, 50..51] {
+        let writes = rows.map(|row| put(Keyspace::Objects, &key(row), &value(row)));
+        commit(&engine, Batch::from_vec(writes.collect())).unwrap();
+    }
+    eventually("a flush", || engine.status().table_bytes > 0);
+
+    let mut before = u64::MAX;
+    while before > 0 {
+        let left = engine.scrub(1).unwrap().left_bytes;
+        assert!(left < before, "{left} bytes are left, after {before}");
+        before = left;
+    }
+}
+
+#[test]
 fn a_damaged_table_is_found_by_a_scrub_given_up_and_written_anew() {
     let dir = written(&tiny());
     let table = files(dir.path(), "tables").into_iter().max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();
