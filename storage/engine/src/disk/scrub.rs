@@ -22,6 +22,8 @@ pub(super) struct Scrub {
     table_id: u64,
     /// The last key that was read in the table `table_id`.
     last_key: Option<Vec<u8>>,
+    /// The number of rows that were read in that table, up to `last_key`.
+    rows_read: u64,
     /// Tables from this id on belong to the next pass, so that a pass ends even under constant writes. `None` before
     /// the first step of a pass.
     end_id: Option<u64>,
@@ -46,6 +48,7 @@ impl Scrub {
             }
 
             let from = self.last_key.as_deref().map(key_after).unwrap_or_default();
+            let mut rows_read = self.rows_read;
             for row in table.rows(&from, None, READ_BYTES) {
                 let row = match row {
                     Ok(row) => row,
@@ -54,10 +57,12 @@ impl Scrub {
                     Err(error) => return Err(error.into()),
                 };
 
+                rows_read += 1;
                 bytes += row.payload_bytes() as u64;
                 if bytes >= bytes_max {
                     self.last_key = Some(row.key.to_vec());
-                    return Ok(ScrubProgress { bytes, left_bytes: estimate_left_bytes(&tables, bytes) });
+                    self.rows_read = rows_read;
+                    return Ok(ScrubProgress { bytes, left_bytes: self.estimate_left_bytes(table, &tables) });
                 }
             }
             self.move_to_table(table.info.id + 1);
@@ -71,12 +76,19 @@ impl Scrub {
     fn move_to_table(&mut self, id: u64) {
         self.table_id = id;
         self.last_key = None;
+        self.rows_read = 0;
     }
-}
 
-/// Estimates the rest of the pass from the tables that were unfinished before this step. Returns at least 1, because 0
-/// means that the pass is complete.
-fn estimate_left_bytes(tables: &[&Arc<Table>], bytes_read: u64) -> u64 {
-    let table_bytes: u64 = tables.iter().map(|table| table.info.bytes).sum();
-    table_bytes.saturating_sub(bytes_read).max(1)
+    /// Estimates the rest of the pass, which has stopped within `current`, one of `tables`. Returns at least 1, because
+    /// 0 means that the pass is complete.
+    fn estimate_left_bytes(&self, current: &Table, tables: &[&Arc<Table>]) -> u64 {
+        // The file may be compressed, so the bytes of the rows that were read cannot be subtracted from its length.
+        let rows_left = current.info.rows.saturating_sub(self.rows_read);
+        let share_left = rows_left as f64 / current.info.rows as f64;
+        let current_bytes = (current.info.bytes as f64 * share_left) as u64;
+
+        let later_tables = tables.iter().filter(|table| table.info.id > current.info.id);
+        let later_bytes: u64 = later_tables.map(|table| table.info.bytes).sum();
+        (current_bytes + later_bytes).max(1)
+    }
 }
