@@ -25,7 +25,6 @@ use bytes::Bytes;
 use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
-use super::head::Head;
 use super::seen_fields::SeenFields;
 use super::{Author, DocumentError, Fields, JsonPatch, Path, path, shown};
 use crate::{ActorId, CausalContext, Dot, Metadata, Object};
@@ -120,31 +119,6 @@ impl Edit {
         now_us
     }
 
-    /// Whether another replica's copy, `other`, has something that this write should have replaced, but has not seen.
-    /// This is for a *blind* write, one without a context. `written` is the object that the write has produced.
-    ///
-    /// For example, a patch sets `/a`, and `other` has a value at `/a` that the coordinator lacked. That value would
-    /// survive the merge as a concurrent one. An unseen value at `/b` does not matter.
-    pub fn has_missed(&self, written: &Object, other: &Object) -> bool {
-        let entries = other.as_document().entries.to_vec();
-        let is_unseen = |entry: &Entry<'_>| !written.context.contains(entry.dot);
-
-        let mut targets = self.action.targets(&entries).into_iter().flatten().map(|index| &entries[index]);
-        if targets.any(|entry| entry.is_replaceable() && is_unseen(entry)) {
-            return true;
-        }
-        if self.keeps_ttl {
-            return false;
-        }
-
-        // This write sets the TTL, and the TTL with the latest timestamp wins. So the write has also missed an unseen
-        // TTL with a later timestamp than its own, which a node with a faster clock may have set before this write
-        // began.
-        let own_set_at = written.entries().iter().find_map(|entry| ttl_set_at(&entry));
-        // An entry that is not a head gives `None`, which is never the greater.
-        entries.iter().any(|entry| ttl_set_at(entry) > own_set_at && is_unseen(entry))
-    }
-
     /// Applies the edit to JSON text instead of a document. Returns the new text, and the sum after an increment.
     pub fn applied_to(&self, text: Option<&[u8]>) -> Result<(Bytes, Option<i64>), DocumentError> {
         if let Action::JsonPatch(patch) = &self.action {
@@ -189,15 +163,6 @@ impl Edit {
         // Concurrent increments can take the sum out of range.
         Some(sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
     }
-}
-
-/// When the TTL in a head was set. `None` for any other entry, and for the head of a delete, which has a kind of its
-/// own.
-fn ttl_set_at(entry: &Entry<'_>) -> Option<u64> {
-    if entry.kind != Kind::Head {
-        return None;
-    }
-    Some(Head::read(*entry).map_or(0, |head| head.span.set_at))
 }
 
 impl Action {
