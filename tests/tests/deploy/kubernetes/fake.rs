@@ -63,6 +63,14 @@ impl Cluster {
             return refusal(403, &format!("{kind}.{group} \"{name}\" is forbidden"));
         }
         let key = format!("{kind}/{name}");
+        if key == "statefulsets/rondo" {
+            if verb == "create" && self.set.is_none() {
+                return (201, self.set.insert(request.body().clone()).to_string());
+            }
+            if let Some(deleted) = self.set.take_if(|_| verb == "delete") {
+                return (200, deleted.to_string());
+            }
+        }
         match (&*verb, if key == "statefulsets/rondo" { self.set.as_mut() } else { self.objects.get_mut(&key) }) {
             ("create", Some(_)) => refusal(409, "already exists"),
             ("create", None) => (201, self.objects.entry(key).or_insert(request.body().clone()).to_string()),

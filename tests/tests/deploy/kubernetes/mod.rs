@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use certificates::Authority;
 use fake::ApiServer;
-use rondo_kubernetes::{KubernetesError, ScaleDown, StayReason};
+use rondo_kubernetes::{KubernetesError, ScaleDown, StayReason, VolumeSize, resize_volumes};
 use rondo_tests::rondo;
 use serde_json::json;
 
@@ -113,6 +113,33 @@ async fn a_missing_service_account_is_named() {
     pod.api.account = "/nowhere".into();
     let error = pod.stateful_set().await.unwrap_err().to_string();
     assert!(error.contains("/nowhere/token") && error.contains("automountServiceAccountToken"), "{error}");
+}
+
+#[tokio::test]
+async fn a_resize_that_stops_after_deleting_the_set_is_finished_by_the_next() {
+    let server = ApiServer::with_replicas(6).await;
+    let api = server.pod(0).api;
+    let size: VolumeSize = "9Ti".parse().unwrap();
+
+    // Without the right to create the set, the first attempt ends just after it has deleted it.
+    server.change(|cluster| {
+        cluster.objects.insert("persistentvolumeclaims/data-rondo-0".into(), json!({}));
+        cluster.rules = vec![json!({"verbs": ["get", "patch", "delete"]})];
+    });
+    resize_volumes(&api, "rondo", &size).await.unwrap_err();
+    server.change(|cluster| assert!(cluster.set.is_none()));
+
+    server.change(|cluster| cluster.rules = vec![json!({})]);
+    resize_volumes(&api, "rondo", &size).await.unwrap();
+    server.change(|cluster| {
+        let set = cluster.set.take().expect("the set is back");
+        assert_eq!(set["spec"]["replicas"], 6);
+        assert_eq!(set["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "9Ti");
+    });
+
+    // This time the test has deleted the set, as an operator may. The hook leaves it to Helm.
+    resize_volumes(&api, "rondo", &size).await.unwrap();
+    server.change(|cluster| assert!(cluster.set.is_none()));
 }
 
 #[test]
