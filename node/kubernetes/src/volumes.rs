@@ -3,6 +3,13 @@
 //! Each pod has a PersistentVolumeClaim, which was made from the set's *claim template*. Kubernetes can expand a claim,
 //! but treats the template as immutable. So this file expands the claims, deletes the set without its pods, and creates
 //! it again with the new template.
+//!
+//! The hook saves a copy of the set before it deletes it, because it may die at any time. Without the copy:
+//!
+//! 1. An autoscaler has chosen six pods, so Helm's manifest has no number of pods.
+//! 2. The hook deletes the set, and dies.
+//! 3. Its job starts it again. It finds no set to resize, and succeeds.
+//! 4. Helm creates the set from its manifest, with the default of one pod.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -16,6 +23,11 @@ const DATA: &str = "data";
 
 /// The JSON Pointer to the size in a claim or a claim template.
 const SIZE_POINTER: &str = "/spec/resources/requests/storage";
+
+/// The annotation of the first pod's claim that holds the copy of the set.
+///
+/// The state ConfigMap would be the wrong place. The pods can write it, and could so make the hook create any set.
+const SAVED_SET: &str = "rondo/saved-statefulset";
 
 /// How many times to check whether a deleted set is gone. It keeps its name until the garbage collector has orphaned
 /// its pods.
@@ -67,7 +79,11 @@ fn bytes_per_unit(unit: &str) -> Option<f64> {
 
 /// Gives the claim template of a StatefulSet this size, and expands the claims that are smaller. Does nothing if the
 /// template already has the size, or if there is no such set.
+///
+/// It is safe to retry: if an earlier call has deleted the set and then failed, this one first brings the set back.
 pub async fn resize_volumes(api: &ApiServer, name: &str, size: &VolumeSize) -> Result<(), KubernetesError> {
+    finish_interrupted_resize(api, name).await?;
+
     let Some(mut set) = api.get(Kind::StatefulSet, name).await? else { return Ok(()) };
     let replicas = set["spec"]["replicas"].as_u64().unwrap_or_default();
 
@@ -76,7 +92,43 @@ pub async fn resize_volumes(api: &ApiServer, name: &str, size: &VolumeSize) -> R
 
     // The claims come first, so that the set is untouched if their storage class refuses to expand them.
     expand_claims(api, name, replicas, size).await?;
-    recreate_set(api, name, &set).await
+
+    write_saved_set(api, name, Some(&set)).await?;
+    api.delete_keeping_dependents(Kind::StatefulSet, name).await?;
+    recreate_set(api, name, &set).await?;
+    write_saved_set(api, name, None).await
+}
+
+/// Creates the set from its saved copy, if an earlier attempt has deleted it. Then removes the copy.
+async fn finish_interrupted_resize(api: &ApiServer, name: &str) -> Result<(), KubernetesError> {
+    let Some(saved) = read_saved_set(api, name).await? else { return Ok(()) };
+
+    let present = api.get(Kind::StatefulSet, name).await?;
+    let is_deleted = present.is_none_or(|present| present["metadata"]["deletionTimestamp"].is_string());
+    if is_deleted {
+        recreate_set(api, name, &saved).await?;
+    }
+
+    write_saved_set(api, name, None).await
+}
+
+/// Returns the saved copy of the set with this name, if there is one.
+async fn read_saved_set(api: &ApiServer, name: &str) -> Result<Option<Value>, KubernetesError> {
+    let claim = api.get(Kind::PersistentVolumeClaim, &claim_name(name, 0)).await?.unwrap_or_default();
+    let Some(text) = claim["metadata"]["annotations"][SAVED_SET].as_str() else { return Ok(None) };
+    Ok(Some(serde_json::from_str(text)?))
+}
+
+/// Saves a copy of the set with this name. `None` removes the copy.
+async fn write_saved_set(api: &ApiServer, name: &str, set: Option<&Value>) -> Result<(), KubernetesError> {
+    let text = set.map(Value::to_string);
+    let patch = json!({"metadata": {"annotations": {SAVED_SET: text}}});
+    api.ensure(Kind::PersistentVolumeClaim, &claim_name(name, 0), &patch).await
+}
+
+/// The name that Kubernetes gives to the claim of the pod with this ordinal.
+fn claim_name(set: &str, ordinal: u64) -> String {
+    format!("{DATA}-{set}-{ordinal}")
 }
 
 /// The field that holds the size in the set's claim template, unless it already has the wanted size.
@@ -99,7 +151,7 @@ async fn expand_claims(api: &ApiServer, set: &str, replicas: u64, size: &VolumeS
     let patch = json!({"spec": {"resources": {"requests": {"storage": size.text}}}});
 
     for ordinal in 0..u64::from(u16::MAX) {
-        let name = format!("{DATA}-{set}-{ordinal}");
+        let name = claim_name(set, ordinal);
         let Some(claim) = api.get(Kind::PersistentVolumeClaim, &name).await? else {
             // A scale-down leaves claims behind, which new pods would reuse. So the search continues beyond the
             // present pods, up to the first claim that does not exist.
@@ -127,7 +179,7 @@ fn expansion_error(claim: &str, error: KubernetesError) -> KubernetesError {
     }
 }
 
-/// Deletes the set without its pods, and creates it again from `set`.
+/// Waits until the deleted set is gone, and creates it again from `set`.
 ///
 /// Helm could create the set itself, but its manifest lacks the number of pods while an autoscaler chooses it.
 async fn recreate_set(api: &ApiServer, name: &str, set: &Value) -> Result<(), KubernetesError> {
@@ -139,7 +191,6 @@ async fn recreate_set(api: &ApiServer, name: &str, set: &Value) -> Result<(), Ku
         "spec": set["spec"],
     });
 
-    api.delete_keeping_dependents(Kind::StatefulSet, name).await?;
     wait_until_deleted(api, name, &metadata["uid"]).await?;
     api.create(Kind::StatefulSet, name, new_set).await?;
 
