@@ -321,8 +321,8 @@ impl JsonReader {
         let must_be_dump = options.format == Some(Format::Dump);
 
         if native::is_end_line(fields) {
-            // A dump can be split into pages, each with an end line. `next` says that another page follows. Only with
-            // an explicit `--format dump` does a file that ends there count as incomplete.
+            // A dump with a `limit` is split into pages, each with an end line. `next` says that another page follows. A
+            // script may load one page at a time, so a file that ends there is incomplete only with `--format dump`.
             let has_next_page = must_be_dump && fields.read::<String>("next")?.is_some();
             self.completeness.see_end_line(has_next_page);
             self.completeness.compare_count(fields.read("count")?, "the end line");

@@ -158,6 +158,11 @@ fn a_dump_has_as_many_lines_as_its_end_counts() {
     assert_eq!(incomplete(&[line, end, line].join("\n"), ""), "the dump has no end line");
     assert_eq!(incomplete(&[end, line, end].join("\n"), ""), "the file has 0 records, but the end line counts 1");
     assert!(incomplete(r#"{"end":true,"count":0,"next":"x"}"#, "--format dump").contains("another page"));
+    assert_eq!(
+        incomplete(&[line, r#"{"end":true,"count":1,"next":"x"}"#].join("\n"), ""),
+        "",
+        "one page can be loaded"
+    );
     assert!(incomplete("[]", "--format dump").contains("no end line"));
     refused(plain, "--format dump", "not a line of a dump");
 }
