@@ -177,7 +177,7 @@ fn a_restore_is_writes_in_the_same_cluster_and_a_gap_in_another() {
     // A feed rejects every id from before it began. The stamps of a new disk start a few seconds ahead of the clock.
     let stamp = UNIX_EPOCH + Duration::from_micros(follower.id.parse::<u64>().unwrap() / 1_000);
     let new = Cluster::start(1);
-    std::thread::sleep(stamp.duration_since(SystemTime::now()).unwrap_or_default());
+    eventually(SOON, "the time of the id", || holds(SystemTime::now() > stamp, || "it is ahead".into()));
 
     run("restore", &new[0]);
     assert_eq!(new[0].get("/v1/buckets/b").json()["keep_changes"], 604_800);
