@@ -113,12 +113,12 @@ impl Register {
         // 1. n1 leads round 4, and n2 refuses because it has promised round 5.
         // 2. If n3 accepts, n1 still has a majority, so it keeps waiting.
         // 3. But if all replicas that have yet to vote (n3) are *suspects*, which seem down or stalled, n1 is *stuck*.
-        //    `elect_or_pause` then starts the request again, because in round 6 n1 can have the vote of n2.
-        let is_stuck = self.votes_if_overtaken(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
+        //    It then starts the request again, because in round 6 it can have the vote of n2.
+        let is_stuck = self.votes_if_overtaken().is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let RegisterPhase::Leading(leading) = &mut self.phase else { return };
 
         match (leading, event) {
-            (_, Wake) if is_stuck => self.elect_or_pause(now, actions),
+            (_, Wake) if is_stuck => self.on_stuck(now, actions),
 
             (LeaderPhase::Proposing { durable }, Durable(is_durable)) => *durable = Some(is_durable),
             (LeaderPhase::Proposing { .. }, RegisterEvent::Proposed(result)) => match result {
@@ -147,15 +147,13 @@ impl Register {
         }
 
         // An overtaken leader sets a timer, so that it checks `is_stuck` again even if no reply comes.
-        if self.votes_if_overtaken(now).is_some() {
+        if self.votes_if_overtaken().is_some() {
             self.wake_when_late(now, actions);
         }
     }
 
-    /// The current vote count, if the leader is overtaken and still has time to start the request again.
-    ///
-    /// `None` means that the leader just keeps waiting for the replies.
-    fn votes_if_overtaken(&self, now: Now) -> Option<&Quorum> {
+    /// The current vote count, if the leader is overtaken.
+    fn votes_if_overtaken(&self) -> Option<&Quorum> {
         let (round, votes) = match &self.phase {
             RegisterPhase::Leading(LeaderPhase::Consulting(consultation)) => (consultation.round, &consultation.quorum),
             RegisterPhase::Leading(LeaderPhase::Accepting { proposed, quorum, .. }) => (proposed.round, quorum),
@@ -171,6 +169,14 @@ impl Register {
             return None;
         }
 
+        Some(votes)
+    }
+
+    /// Stops waiting for votes that are unlikely to come. The request starts again here if there is still time.
+    ///
+    /// Otherwise it fails, so that the sender starts it again. The sender would not do so by itself, because it keeps
+    /// waiting for a leader that seems as healthy as the other replicas.
+    fn on_stuck(&mut self, now: Now, actions: &mut RegisterActions) {
         // Is there still time? Only a write that a peer has forwarded has a limit: it may be proposed only until
         // `begin_until`, so starting again is normally useless after that.
         //
@@ -180,7 +186,9 @@ impl Register {
         // leader.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
-        if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
+        let has_time = now < self.begin_until().saturating_add(extra_time);
+
+        if has_time { self.elect_or_pause(now, actions) } else { self.fail(now, actions) }
     }
 
     /// The latest time at which this node may evaluate the request.

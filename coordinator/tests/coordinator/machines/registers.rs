@@ -59,6 +59,40 @@ fn an_outvoted_leader_does_not_wait_for_a_silent_replica() {
     }
 }
 
+/// The sender waits for a leader that seems healthy, so silence would use up all the time of the request.
+#[test]
+fn an_outvoted_leader_that_is_too_late_to_start_again_tells_the_sender() {
+    let (view, _, replicas) = views(0);
+    let (cut, _) = view_with_last(Liveness::Suspect);
+    let proposed = LeaderResponse {
+        outcome: RegisterOutcome::Written { dot: updated().dot, sum: None },
+        object: Some(updated().object),
+        is_decided: false,
+        kept: None,
+        round: Round(1),
+    };
+    let untouched = StoreError::FirstTouch { round: Round(1), digest: None };
+
+    for (decision, expected) in [(Ok(proposed), Outcome::Unknown), (Err(untouched), Outcome::NotApplied)] {
+        let operation = Operation::Write(Box::new(write_request(2, QuorumKind::Strict, client()).change));
+        let origin = Origin::Peer { exclusive_until: ms(20), begin_until: ms(20) };
+        let request = RegisterRequest { operation, origin, ..leased_read() };
+        let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
+        let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
+        register.on_event(step, RegisterEvent::Durable(true), &view, ms(0));
+        let actions = register.on_event(step, RegisterEvent::Proposed(decision), &view, ms(0));
+        let [RegisterAction::Send { step, .. }, _] = actions[..] else { panic!("{actions:?}") };
+
+        let refusal = RegisterEvent::Reply { from: replicas[1], result: Ok(outvoted()) };
+        let actions = register.on_event(step, refusal, &view, ms(1_000));
+        assert!(matches!(actions[..], [RegisterAction::WakeAt(at)] if at == ms(1_100)), "{actions:?}");
+
+        let actions = register.on_wake(&cut, ms(1_100));
+        let [RegisterAction::Answer(Err(failure))] = &actions[..] else { panic!("{actions:?}") };
+        assert!(matches!(failure, Failure::Unavailable { outcome, .. } if *outcome == expected), "{failure:?}");
+    }
+}
+
 #[test]
 fn an_outvoted_candidate_does_not_wait_for_a_silent_replica() {
     let (view, _, replicas) = views(0);
