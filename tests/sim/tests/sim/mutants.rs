@@ -68,7 +68,11 @@ fn show(mutant: &'static str, (scene, kind): Scene, invariant: &'static str) {
     for setup in seeds::first(kind, 1) {
         let seed = setup.seed;
         assert!(violates(mutant, shortened(setup), invariant), "{scene} {seed} does not show {mutant:?}");
-        assert!(passes(scene, shortened(kind(seed))), "{scene} {seed} also fails without the mutant");
+        assert!(
+            passes(scene, shortened(kind(seed))),
+            "{scene} {seed} also fails without the mutant: {:#?}",
+            run(shortened(kind(seed))).violations
+        );
     }
 }
 
@@ -108,7 +112,7 @@ scripted! {
     keeps_hints: "keeps hints", cut_off, hints::NAME;
     never_refills: "never refills", old_disks, convergence::NAME;
     believes_its_disk: "believes its disk", old_disks, read_your_writes::NAME;
-    copies_nothing: "copies nothing", join, read_your_writes::NAME;
+    copies_nothing: "copies nothing", join_with_many_reads, read_your_writes::NAME;
     waits_for_everybody: "waits for everybody", join_during_an_absence, moves::NAME;
     copies_everything: "copies everything", join, ownership::NAME;
     never_settles: "never settles", join, reaping::NAME;
@@ -149,55 +153,55 @@ searched! {
     ignores_what_peers_say: "ignores what peers say of their disks", slow_and_hung 0, pairs::SERVED;
     keeps_an_outdated_order: "keeps an outdated order of leaders", slow_and_hung 1, pairs::SERVED;
     takes_over_again_and_again: "takes over again and again", slow_and_hung 5, pairs::SERVED;
-    filters_tombstones: "filters tombstones", cut_off 8, resurrection::NAME;
-    ignores_contexts: "ignores contexts", slow_replicas 1, contexts::NAME;
+    filters_tombstones: "filters tombstones", cut_off 9, resurrection::NAME;
+    ignores_contexts: "ignores contexts", slow_replicas 2, contexts::NAME;
     mixes_up_keys: "mixes up keys", cut_off 2, phantoms::NAME;
     lists_too_little: "lists too little", cut_off 0, listings::NAME;
     counts_votes_twice: "counts votes twice", split_voters 12, successors::NAME;
-    names_no_new_replicas: "names no new owners", busy_leave 5, planned::NAME;
+    names_no_new_replicas: "names no new owners", busy_leave 6, planned::NAME;
     never_removes: "never removes", join 1, ownership::NAME;
-    keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
+    keeps_old_contexts: "keeps old contexts", slow_join 1, acknowledged::NAME;
     old_replicas_suffice: "old owners suffice", hurried_moves_of_one_replica 7, read_your_writes::NAME;
     serves_old_readers: "serves old readers", hurried_moves_of_one_replica 1, read_your_writes::NAME;
     compares_the_fence_first: "compares the fence first", hurried_moves 25, read_your_writes::NAME;
     stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
-    tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
+    tells_nothing: "tells nothing", old_disks_after_reaping 7, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
     forgets_a_wider_table: "forgets the replicas of a wider table", narrower_table 0, moves::NAME;
-    promises_at_once: "promises at once", competing_leaders 1, registers::NAME;
+    promises_at_once: "promises at once", competing_leaders 4, registers::NAME;
     judges_alone: "judges alone", competing_leaders 0, registers::NAME;
-    stretches_leases: "stretches leases", leaders_cut_off 1, registers::NAME;
-    accepts_from_any_leader: "accepts from any leader", competing_leaders 11, registers::NAME;
-    pledges_too_early: "pledges too early", upgrade 26, upgrades::KNOWN_BY_ALL;
+    stretches_leases: "stretches leases", leaders_cut_off 2, registers::NAME;
+    accepts_from_any_leader: "accepts from any leader", competing_leaders 19, registers::NAME;
+    pledges_too_early: "pledges too early", upgrade 28, upgrades::KNOWN_BY_ALL;
     copies_one_replica_for_a_wider_set: "copies one replica for a wider set", wider_table 15, registers::NAME;
-    forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
-    writes_below_reaped_registers: "writes below reaped registers", reaped_registers 365, registers::NAME;
+    forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 14, resurrection::NAME;
+    writes_below_reaped_registers: "writes below reaped registers", reaped_registers 386, registers::NAME;
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
     depends_on_all_members: "depends on all members", followed_cuts 8, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
     deposes_new_leaders: "deposes new leaders", far_concurrent_versions 4, contract::NAME;
-    reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
-    gossips_the_catalogue: "gossips the catalogue", competing_operators 12, catalogue::NAME;
+    reaps_kept_deletes: "reaps kept deletes", followed_moves 9, followers::NAME;
+    gossips_the_catalogue: "gossips the catalogue", competing_operators 17, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
-    keeps_the_generation: "keeps the generation", new_modes 6, modes::NAME;
-    drops_late_writes: "drops late writes", new_modes 2, modes::NAME;
-    keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
+    keeps_the_generation: "keeps the generation", new_modes 10, modes::NAME;
+    drops_late_writes: "drops late writes", new_modes 3, modes::NAME;
+    keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 3, modes::NAME;
     keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 0, hints::NAME;
-    follows_the_earlier_clock: "follows the earlier clock", starting_clocks 113, contract::NAME;
+    follows_the_earlier_clock: "follows the earlier clock", starting_clocks 138, contract::NAME;
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
-    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 69, contract::NAME;
+    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 72, contract::NAME;
     renews_at_the_common_judge: "renews at the common judge", far_zones 0, locality::NAME;
-    marks_no_local_overwrite: "marks no local overwrite", far_zones 10, overwrites::NAME;
+    marks_no_local_overwrite: "marks no local overwrite", far_zones 11, overwrites::NAME;
     trusts_half_a_copy: "trusts half a copy", replaced_in_a_cut 0, long_cuts::FINDS;
-    counts_generations: "counts generations", forks 2, ledger::NAME;
+    counts_generations: "counts generations", forks 3, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 1, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 1, moves::NAME;
-    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 19, planned::NAME;
-    releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 11, hints::NAME;
-    edits_without_reading: "edits without reading", edits 3, contract::NAME;
-    repeats_increments: "repeats increments", upgraded_counters 5, contract::NAME;
+    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 28, planned::NAME;
+    releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 24, hints::NAME;
+    edits_without_reading: "edits without reading", edits 4, contract::NAME;
+    repeats_increments: "repeats increments", upgraded_counters 9, contract::NAME;
     takes_a_retry_for_instant: "takes a retry for instant", forgetful_counter 96, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 4, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
@@ -206,23 +210,23 @@ searched! {
     reads_for_the_former_n: "reads for the former N", first_writes_on_slow_links 83, read_your_writes::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
-    believes_entries: "believes the entries of an index", queried_edits 2, queries::NAME;
+    believes_entries: "believes the entries of an index", queried_edits 6, queries::NAME;
     searches_an_unfinished_index: "searches an unfinished index", queried_edits 118, queries::NAME;
-    forgets_where_keys_were: "forgets where keys were", large_rankings 0, rankings::NAME;
+    forgets_where_keys_were: "forgets where keys were", large_rankings 1, rankings::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
     awaits_silent_replicas: "awaits silent replicas when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
     writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;
     writes_pass_intents_on_accounts: "writes pass intents", contended_accounts 0, transactions::BALANCED;
-    commits_without_its_primary_on_lists: "commits without its primary", delayed_lists 2, transactions::SERIALIZABLE;
+    commits_without_its_primary_on_lists: "commits without its primary", delayed_lists 3, transactions::SERIALIZABLE;
     drops_without_asking_on_accounts: "drops without asking", contended_accounts 0, transactions::BALANCED;
-    reads_pass_intents_on_lists: "reads pass intents", contended_lists 0, transactions::SERIALIZABLE;
+    reads_pass_intents_on_lists: "reads pass intents", contended_lists 1, transactions::SERIALIZABLE;
     reads_pass_intents_on_accounts: "reads pass intents", contended_accounts 2, transactions::BALANCED;
-    reads_several_keys_once_on_lists: "reads several keys once", contended_lists 0, transactions::SERIALIZABLE;
-    reads_several_keys_once_on_accounts: "reads several keys once", contended_accounts 0, transactions::BALANCED;
+    reads_several_keys_once_on_lists: "reads several keys once", contended_lists 1, transactions::SERIALIZABLE;
+    reads_several_keys_once_on_accounts: "reads several keys once", contended_accounts 1, transactions::BALANCED;
     releases_the_primary_early_on_accounts: "releases the primary early", contended_accounts 0, transactions::BALANCED;
     prepares_in_spite_of_a_receipt_on_accounts: "prepares in spite of a receipt", contended_accounts 0, transactions::BALANCED;
-    waits_with_higher_keys: "waits with higher keys", contended_lists 0, transactions::SERVED;
-    leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 0, transactions::SERVED;
+    waits_with_higher_keys: "waits with higher keys", contended_lists 4, transactions::SERVED;
+    leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 1, transactions::SERVED;
 }
 
 /// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their replica has returned.

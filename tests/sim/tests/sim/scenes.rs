@@ -238,6 +238,11 @@ pub(crate) fn join(seed: u64) -> Setup {
     with_changes(Setup { think: ms(100), ..quiet(seed, 3, (1, 40), 5) }, &[Join], 0)
 }
 
+/// The old replica hands over what the new one lacks soon after the move, so only frequent reads notice a missing copy.
+pub(crate) fn join_with_many_reads(seed: u64) -> Setup {
+    Setup { think: ms(15), writes: 200, deletes: 0, reads_back: 0, ..join(seed) }
+}
+
 pub(crate) fn slow_join(seed: u64) -> Setup {
     let mut setup = with_changes(
         Setup { think: ms(60), writes: 900, deletes: 0, reads_back: 0, ..quiet(seed, 3, (1, 200), 5) },
