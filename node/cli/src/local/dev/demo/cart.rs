@@ -20,9 +20,13 @@ use crate::terminal::failure::Failure;
 /// How long a node may take to detect that all others are down.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a node may take to learn of the new bucket.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const CARTS_BUCKET: &str = "carts";
+const CARTS_PATH: &str = "/v1/buckets/carts";
 pub(super) const CART_KEY: &str = "c1";
 
 // The cart at first, its two concurrent changes as JSON merge patches, and the cart with both changes.
@@ -34,7 +38,7 @@ pub(super) const MERGED_CART: &[u8] = br#"{"items":{"egg":6,"jam":1}}"#;
 impl Demo<'_> {
     pub(super) async fn merge_cart_changes(&mut self) -> Result<(), Failure> {
         announce("With conflict=merge, concurrent changes to a JSON document are merged")?;
-        self.curl.show(0, &create_carts_bucket(), 200).await?;
+        self.create_carts_bucket().await?;
         self.curl.show(0, &put_cart().header("Rondo-W", "all"), 204).await?;
 
         // The first two replicas each make one change.
@@ -54,6 +58,34 @@ impl Demo<'_> {
 
         let merged = self.curl.show(0, &get_cart().header("Rondo-R", "all"), 200).await?;
         expect_body(&merged, MERGED_CART, CART_KEY)
+    }
+
+    /// Creates the bucket, and waits until every node has its properties.
+    ///
+    /// The request itself does not wait for a slow node. That node would refuse the cart, whose write needs all replicas.
+    pub(super) async fn create_carts_bucket(&mut self) -> Result<(), Failure> {
+        let request = with_json(Request::new(Method::PUT, CARTS_PATH), r#"{"conflict":"merge"}"#);
+        self.curl.show(0, &request, 200).await?;
+
+        for node in 0..self.cluster.nodes.len() {
+            self.wait_for_carts_bucket(node).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_carts_bucket(&mut self, node: usize) -> Result<(), Failure> {
+        let deadline = Instant::now() + BUCKET_TIMEOUT;
+        while Instant::now() < deadline {
+            let response = self.curl.check(node, &Request::get(CARTS_PATH), 200).await?.response;
+            let properties: serde_json::Value = response.json()?;
+            if properties["conflict"] == "merge" {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+
+        let name = &self.cluster.nodes[node].name;
+        Err(Failure::Failed(format!("{name} did not learn of the bucket {CARTS_BUCKET}")))
     }
 
     /// Freezes all other nodes, and waits until this one considers them down.
@@ -96,10 +128,6 @@ impl Demo<'_> {
         }
         Ok(replicas)
     }
-}
-
-pub(super) fn create_carts_bucket() -> Request {
-    with_json(Request::new(Method::PUT, "/v1/buckets/carts"), r#"{"conflict":"merge"}"#)
 }
 
 pub(super) fn put_cart() -> Request {

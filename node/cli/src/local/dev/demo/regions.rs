@@ -12,7 +12,7 @@ use http::Method;
 use rondo_client::Request;
 use tokio::time::{Instant, sleep};
 
-use super::cart::{ADD_EGGS, CART_KEY, MERGED_CART, REMOVE_TEA, create_carts_bucket, get_cart, patch_cart, put_cart};
+use super::cart::{ADD_EGGS, CART_KEY, MERGED_CART, REMOVE_TEA, get_cart, patch_cart, put_cart};
 use super::{Demo, announce, expect_body};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
@@ -67,7 +67,7 @@ impl Demo<'_> {
         self.wait_until_healthy().await?;
 
         announce("Create a bucket of documents")?;
-        self.curl.show(0, &create_carts_bucket(), 200).await?;
+        self.create_carts_bucket().await?;
 
         announce("A write can still wait for every region")?;
         self.curl.show(0, &put_cart().header("Rondo-W", "each-quorum"), 204).await?;
