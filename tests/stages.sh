@@ -137,8 +137,9 @@ generated_clients() {
     lacks hash python3 go curl || BINARY=$RONDO_TEST_BINARY make go clients
 }
 
+# With four clusters under load on two slow cores, a node can wait for a second before it runs.
 time_limits() {
-    cargo_test --tests -- --ignored ::timed_ && cargo_test --test system --test faults -- --test-threads 4 ::timed_
+    cargo_test --tests -- --ignored ::timed_ && cargo_test --test system --test faults -- --test-threads 2 ::timed_
 }
 
 containers() {
