@@ -16,9 +16,17 @@ use crate::{dense, scenes};
 /// The first seeds. `RONDO_SIM_SEEDS` sets a greater number, and `RONDO_TEST_SEED` another beginning than 0.
 pub(crate) fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
     assert!(seeds > 0, "a kind without a seed is not tested");
-    let setting = |name| std::env::var(name).map_or(0, |number| number.parse().expect("a number"));
     let from = setting("RONDO_TEST_SEED");
     (from..from + seeds.max(setting("RONDO_SIM_SEEDS"))).map(kind).collect()
+}
+
+/// The first seeds that draw something which a few arbitrary seeds may lack.
+fn first_with(kind: Kind, seeds: usize, is_wanted: fn(&Setup) -> bool) -> Vec<Setup> {
+    (setting("RONDO_TEST_SEED")..).map(kind).filter(is_wanted).take(seeds).collect()
+}
+
+fn setting(name: &str) -> u64 {
+    std::env::var(name).map_or(0, |number| number.parse().expect("a number"))
 }
 
 pub(crate) fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
@@ -29,7 +37,9 @@ pub(crate) fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
 
 #[test]
 fn every_invariant_holds_in_mixed_runs() {
-    run_these([first(kinds::mixed, 12)]).check(&[
+    let has_watch = |setup: &Setup| setup.buckets.iter().any(|bucket| bucket.is_watched);
+
+    run_these([first(kinds::mixed, 12), first_with(kinds::mixed, 3, has_watch)]).check(&[
         "changes of the catalogue",
         "changes of the mode",
         "events of watches",
