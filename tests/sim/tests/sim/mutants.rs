@@ -151,8 +151,8 @@ searched! {
     answers_at_the_commit: "answers at the commit", contended_lists 0, transactions::LISTED;
     queues_writes_behind_a_slow_sync: "queues writes behind a slow sync", dead_and_slow 0, pairs::SERVED;
     ignores_what_peers_say: "ignores what peers say of their disks", slow_and_hung 0, pairs::SERVED;
-    keeps_an_outdated_order: "keeps an outdated order of leaders", slow_and_hung 1, pairs::SERVED;
-    takes_over_again_and_again: "takes over again and again", slow_and_hung 5, pairs::SERVED;
+    keeps_an_outdated_order: "keeps an outdated order of leaders", slow_and_hung 147, pairs::SERVED;
+    takes_over_again_and_again: "takes over again and again", slow_and_hung 79, pairs::SERVED;
     filters_tombstones: "filters tombstones", cut_off 9, resurrection::NAME;
     ignores_contexts: "ignores contexts", slow_replicas 2, contexts::NAME;
     mixes_up_keys: "mixes up keys", cut_off 2, phantoms::NAME;
@@ -169,7 +169,7 @@ searched! {
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
     forgets_a_wider_table: "forgets the replicas of a wider table", narrower_table 0, moves::NAME;
     promises_at_once: "promises at once", competing_leaders 4, registers::NAME;
-    judges_alone: "judges alone", competing_leaders 0, registers::NAME;
+    judges_alone: "judges alone", competing_leaders 1, registers::NAME;
     stretches_leases: "stretches leases", leaders_cut_off 2, registers::NAME;
     accepts_from_any_leader: "accepts from any leader", competing_leaders 19, registers::NAME;
     pledges_too_early: "pledges too early", upgrade 28, upgrades::KNOWN_BY_ALL;
@@ -179,7 +179,7 @@ searched! {
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
     depends_on_all_members: "depends on all members", followed_cuts 8, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
-    deposes_new_leaders: "deposes new leaders", far_concurrent_versions 4, contract::NAME;
+    deposes_new_leaders: "deposes new leaders", far_concurrent_versions 93, contract::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 9, followers::NAME;
     gossips_the_catalogue: "gossips the catalogue", competing_operators 17, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
@@ -202,16 +202,16 @@ searched! {
     releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 24, hints::NAME;
     edits_without_reading: "edits without reading", edits 4, contract::NAME;
     repeats_increments: "repeats increments", upgraded_counters 9, contract::NAME;
-    takes_a_retry_for_instant: "takes a retry for instant", forgetful_counter 96, contract::NAME;
+    takes_a_retry_for_instant: "takes a retry for instant", forgetful_counter 282, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 4, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
     keeps_no_order_in_a_batch_of_registers: "keeps no order in a batch", register_batches 0, contract::NAME;
-    writes_for_the_former_n: "writes for the former N", first_writes 151, read_your_writes::NAME;
+    writes_for_the_former_n: "writes for the former N", first_writes 271, read_your_writes::NAME;
     reads_for_the_former_n: "reads for the former N", first_writes_on_slow_links 83, read_your_writes::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     believes_entries: "believes the entries of an index", queried_edits 6, queries::NAME;
-    searches_an_unfinished_index: "searches an unfinished index", queried_edits 118, queries::NAME;
+    searches_an_unfinished_index: "searches an unfinished index", queried_edits 184, queries::NAME;
     forgets_where_keys_were: "forgets where keys were", large_rankings 1, rankings::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
     awaits_silent_replicas: "awaits silent replicas when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
