@@ -54,7 +54,8 @@
 //! - **C4** A read succeeds only with R votes from distinct replicas, and returns only what those replicas hold. A
 //!   replica whose copy is unknown, damaged or not trusted does not vote. In a sloppy quorum fallbacks count as in C2,
 //!   but if they hold nothing for the key, the read also needs a replica's vote.
-//! - **C5** Tombstones and expired versions are filtered after the merge, never before.
+//! - **C5** Tombstones and expired versions are filtered after the merge, never before. The time at which the read
+//!   began decides what has expired.
 //! - **C6** Every request is answered exactly once, by its deadline.
 //! - **C7** A read repairs every stale replica that it finds. The answer does not wait for the repair.
 //! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R replicas of

@@ -186,7 +186,7 @@ impl List {
             comparison: None,
             decided: request.beginning(),
             replica_selection: selection_for_replicas(&request, view),
-            found: ListAnswer::default(),
+            found: ListAnswer { now_us: request.now_us, ..ListAnswer::default() },
             has_surplus: false,
             ranking: if is_query { Some(Ranking::new(&request)) } else { None },
             envelopes_bytes: 0,

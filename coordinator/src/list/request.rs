@@ -80,6 +80,8 @@ pub struct ListAnswer {
     pub envelopes: BTreeMap<String, Bytes>,
     /// In a listing of a group: the votes on its keys.
     pub votes: Option<ListVotes>,
+    /// The [time](ListRequest::now_us) that has decided which versions have expired.
+    pub now_us: u64,
 }
 
 /// The quorum behind a page. A [`ReadAnswer`](crate::ReadAnswer) tells the same for one key.

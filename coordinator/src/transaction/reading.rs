@@ -352,7 +352,7 @@ impl Transaction {
             is_snapshot = true;
         }
         if self.kind == TransactionKind::Reads && is_snapshot {
-            return TransactionStep::last(Ok(self.snapshot(pass.reads, moment.wall_us)));
+            return TransactionStep::last(Ok(self.snapshot(pass.reads, pass.began.wall_us)));
         }
 
         self.lock_keys(moment)

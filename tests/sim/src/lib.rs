@@ -28,7 +28,7 @@ pub use plan::kinds;
 pub use plan::setup::{BucketPlan, Setup};
 pub use rondo_ring::Random;
 pub use run::{
-    Report, advised, aftermath, busy_keys, conditions, conversions, crowds, deaths, groups, handover, maintenance,
-    many, narrow_paths, pairs, panics, quotas, rankings, restores, run, sickness, sizes, slow_link, slowness,
-    snapshots, starvation, status,
+    Report, advised, aftermath, busy_keys, conditions, conversions, crowds, deaths, groups, handover, late_reads,
+    maintenance, many, narrow_paths, pairs, panics, quotas, rankings, restores, run, sickness, sizes, slow_link,
+    slowness, snapshots, starvation, status,
 };

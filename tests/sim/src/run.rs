@@ -10,6 +10,7 @@ pub mod crowds;
 pub mod deaths;
 pub mod groups;
 pub mod handover;
+pub mod late_reads;
 pub mod maintenance;
 pub mod many;
 pub mod narrow_paths;

@@ -36,8 +36,8 @@ pub(crate) async fn condition(
     // The read must see earlier writes, so it asks at least a majority.
     request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.options.w);
     // Boxed, so that the future of every other write stays small.
-    let object = match Box::pin(get::fetch(state, request, timing)).await {
-        Ok(read) => read.object,
+    let get::Fetched { read, began_us } = match Box::pin(get::fetch(state, request, timing)).await {
+        Ok(fetched) => fetched,
         Err(failure) => {
             let problem = failed(state, failure, request, RequestKind::Write);
             // If no majority could be reached, the error says that it is the condition that needs one.
@@ -45,8 +45,8 @@ pub(crate) async fn condition(
         }
     };
 
-    let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since_s);
-    let current_etag = object.etag(state.service().wall_us(), request.bucket.conflict);
+    let is_modified = read.object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since_s);
+    let current_etag = read.object.etag(began_us, request.bucket.conflict);
 
     // If the key was modified, the write is not refused here, but gets a condition that never holds (an empty list of
     // ETags). It may be the retry of a write that has succeeded, and only the replica can recognise that, by its

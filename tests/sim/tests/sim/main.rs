@@ -11,6 +11,7 @@ mod dense;
 mod distance;
 mod followers;
 mod growth;
+mod late_reads;
 mod maintenance;
 mod mutants;
 mod narrow_paths;

@@ -47,6 +47,7 @@ use crate::request::retry::retried;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::listing::memory::value_memory;
 use crate::routes::bulk::stream::{self, BodySender, StopReason};
+use crate::routes::kv::get::Fetched;
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::{get, registers};
 use crate::state::HttpState;
@@ -137,7 +138,7 @@ pub(crate) async fn send(
         let reading = line_of(
             state.clone(),
             listing.client.clone(),
-            ListedKey { key, envelope },
+            ListedKey { key, envelope, listed_us: page.now_us },
             listing.options,
             listing.trace.clone(),
             selection.clone(),
@@ -225,38 +226,39 @@ struct ListedKey {
     key: Key,
     /// The key's encoded object, if the page carries it.
     envelope: Option<Bytes>,
+    /// When the listing of the page began, in µs since 1970. It decides what has expired in the envelope.
+    listed_us: u64,
 }
 
 /// Reads a key, unless the page carries its object, and renders its line. Large values are rendered on another thread.
 async fn line_of(
     state: Arc<HttpState>,
     client: Client,
-    ListedKey { key, envelope }: ListedKey,
+    ListedKey { key, envelope, listed_us }: ListedKey,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
     selection: Arc<Selection>,
     form: LineForm,
 ) -> Result<Vec<u8>, Problem> {
-    let (request, read) = match envelope.and_then(|envelope| Object::decode(&envelope).ok()) {
-        Some(listed) => admit_listed(&state, &client, &key, options, listed).await?,
+    let (request, Fetched { read, began_us }) = match envelope.and_then(|envelope| Object::decode(&envelope).ok()) {
+        Some(listed) => admit_listed(&state, &client, &key, options, listed, listed_us).await?,
         None => fetch(&state, &client, &key, options, None, trace).await?,
     };
 
     let bucket = state.service().bucket(key.bucket());
-    let now_us = state.service().wall_us();
 
     // `aside` runs the closure on another thread if this size is large, and otherwise at once.
     let line = aside(read.object.values_bytes(), move || {
         let object: &Object = &read.object;
-        if !still_matches(&selection, object, now_us, bucket.conflict) {
+        if !still_matches(&selection, object, began_us, bucket.conflict) {
             return Vec::new();
         }
 
-        let mut line = dump_line(&key, object, bucket.conflict, bucket.blind_put, now_us, form.spelling);
+        let mut line = dump_line(&key, object, bucket.conflict, bucket.blind_put, began_us, form.spelling);
         if form.has_version
-            && let Some(etag) = object.etag(now_us, bucket.conflict)
+            && let Some(etag) = object.etag(began_us, bucket.conflict)
         {
-            let context = get::context_of(&state, &request, &read, now_us);
+            let context = get::context_of(&state, &request, &read, began_us);
             add_version(&mut line, etag.as_str(), &context);
         }
         line
@@ -283,9 +285,9 @@ async fn admit_listed(
     key: &Key,
     options: RequestOptions,
     object: Object,
-) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+    listed_us: u64,
+) -> Result<(ObjectRequest, Fetched), Problem> {
     let request = ObjectRequest::for_bulk_request(state, client, key.clone(), options).await?;
-    let now_us = state.service().wall_us();
 
     // The page does not tell how many replicas have reported the object. `acks: 0` makes `withhold_expired` assume that
     // it was no majority, which is always safe.
@@ -293,17 +295,17 @@ async fn admit_listed(
     let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
     // Take expired versions out of the context. Another replica may have renewed them, and the client's next write
     // would then replace a value that it has not seen.
-    read.withhold_expired(now_us, None);
+    read.withhold_expired(listed_us, None);
     if request.bucket.is_linearizable() {
         // For a register, the context names only the current version.
-        registers::narrow_context(&mut read.object, now_us);
+        registers::narrow_context(&mut read.object, listed_us);
     }
     // Builds a document's JSON from its stored fields.
     read.object.render();
 
     // Counts the values towards the limits on bytes per second.
     request.note_bytes(state, || read.object.values_bytes());
-    Ok((request, read))
+    Ok((request, Fetched { read, began_us: listed_us }))
 }
 
 /// Inserts the members `etag` and `context` before the closing brace of a line.
@@ -329,8 +331,8 @@ pub(crate) async fn read(
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
 ) -> Result<Object, Problem> {
-    let (_, read) = fetch(state, client, key, options, reported, trace).await?;
-    Ok(*read.object)
+    let (_, fetched) = fetch(state, client, key, options, reported, trace).await?;
+    Ok(*fetched.read.object)
 }
 
 /// Like [`read`], but also returns the request and the rest of its result, from which a context can be made.
@@ -341,7 +343,7 @@ async fn fetch(
     options: RequestOptions,
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
-) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+) -> Result<(ObjectRequest, Fetched), Problem> {
     let attempt = |options| fetch_once(state, client, key, options, reported, trace.clone());
 
     // Only a read within a group, in a bucket whose R is below a majority, has `preferred` options. It tries a majority
@@ -363,7 +365,7 @@ async fn fetch_once(
     options: RequestOptions,
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
-) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+) -> Result<(ObjectRequest, Fetched), Problem> {
     let mut request = ObjectRequest::for_bulk_request(state, client, key.clone(), options).await?;
     let _admitted = state.admit(Class::Request, client)?;
     let mut timing = RequestTiming::of(trace);

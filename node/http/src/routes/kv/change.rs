@@ -375,9 +375,9 @@ async fn check_repeated_increment(
     if request.bucket.holds_documents() {
         // Read a majority of all replicas, because the first attempt may have gone to another site.
         request.options.r = request.options.r.at_least_quorum(request.bucket.n, ConsistencyLevel::Quorum);
-        let read = get::fetch(state, request, timing).await;
-        let read =
-            read.map_err(|failure| failed(state, failure, request, RequestKind::Read).outcome(Outcome::Unknown))?;
+        let fetched = get::fetch(state, request, timing).await;
+        let get::Fetched { read, .. } =
+            fetched.map_err(|failure| failed(state, failure, request, RequestKind::Read).outcome(Outcome::Unknown))?;
 
         if read.object.may_forget_increments_after(&seen) {
             return Err(failed(state, Failure::OutcomeForgotten, request, RequestKind::Write));

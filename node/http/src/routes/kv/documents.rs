@@ -92,8 +92,8 @@ pub(super) async fn explain_not_a_number(
     };
 
     // An object can have such names too, so only the stored value can tell.
-    let Ok(read) = get::fetch(state, request, timing).await else { return problem };
-    let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.clone());
+    let Ok(get::Fetched { read, began_us }) = get::fetch(state, request, timing).await else { return problem };
+    let value = read.object.live(began_us).find_map(|version| version.value.clone());
     let value = value.unwrap_or_default();
 
     let field = field.clone();

@@ -97,6 +97,16 @@ impl From<Problem> for ReadFailure {
     }
 }
 
+/// The versions that a read has found, and the time that decides which of them have expired.
+pub(crate) struct Fetched {
+    pub(crate) read: ReadAnswer,
+    /// When the read began, in µs since 1970 (C5).
+    ///
+    /// A later time would be wrong. A replica's reply can be delayed, and its TTL renewed meanwhile. The reply would
+    /// then look expired, although the key has had a value all along.
+    pub(crate) began_us: u64,
+}
+
 /// Answers a GET without reserving memory. Fails with `NeedsMemory` if the key has large siblings.
 async fn get_plain(
     state: &HttpState,
@@ -173,14 +183,14 @@ pub(crate) async fn read(
 ) -> Result<Reply, ReadFailure> {
     let permit =
         state.admit(Class::Read(RequestWork { bytes: 0, now, deadline: request.deadline }), &request.client)?;
-    let read = fetch_within(state, request, Some(siblings), timing).await;
+    let fetched = fetch_within(state, request, Some(siblings), timing).await;
     let now = state.service().now();
     // Admission learns from this how fast the node completes reads.
-    permit.complete(&read, now);
+    permit.complete(&fetched, now);
 
     let sibling_sizes = state.service().sibling_sizes();
-    let read = match read {
-        Ok(read) => read,
+    let Fetched { read, began_us } = match fetched {
+        Ok(fetched) => fetched,
         Err(Failure::NeedsMemory(bytes)) => {
             sibling_sizes.note(&request.key, Some(bytes));
             return Err(ReadFailure::NeedsMemory(ExpectedSiblings::of_size(bytes)));
@@ -200,14 +210,15 @@ pub(crate) async fn read(
         sibling_sizes.note(&request.key, are_still_large.then_some(bytes));
     }
 
-    Ok(reply(state, request, read, format, conditions).await?)
+    Ok(reply(state, request, read, began_us, format, conditions).await?)
 }
 
-/// Builds the reply to a read that the coordinator has completed.
+/// Builds the reply to a read that the coordinator has completed. It shows the key as of `now_us`.
 async fn reply(
     state: &HttpState,
     request: &ObjectRequest,
     mut read: ReadAnswer,
+    now_us: u64,
     format: &ResponseFormat,
     conditions: &ReadConditions,
 ) -> Result<Reply, Problem> {
@@ -216,7 +227,6 @@ async fn reply(
     // A value that looks expired may have been renewed on a replica that was not read. The client does not get that
     // value, so its next write must not replace it. So unless a majority was read, `withhold_expired` takes the expired
     // versions out of the context that the client gets.
-    let now_us = state.service().wall_us();
     read.withhold_expired(now_us, request.context.as_ref());
 
     // A response that lists several versions, as a 409 does, checks whether each value is JSON. For large values
@@ -325,7 +335,7 @@ pub(crate) fn fetch(
     state: &HttpState,
     request: &ObjectRequest,
     timing: &mut RequestTiming,
-) -> impl Future<Output = Result<ReadAnswer, Failure>> {
+) -> impl Future<Output = Result<Fetched, Failure>> {
     fetch_within(state, request, None, timing)
 }
 
@@ -338,22 +348,22 @@ async fn fetch_within(
     request: &ObjectRequest,
     reserved: Option<ExpectedSiblings>,
     timing: &mut RequestTiming,
-) -> Result<ReadAnswer, Failure> {
+) -> Result<Fetched, Failure> {
+    let began_us = state.service().wall_us();
+
     let mut read = if request.bucket.is_linearizable() {
         // Boxed, so that the future of every other read stays small.
-        Box::pin(registers::read(state, request, timing)).await
+        Box::pin(registers::read(state, request, began_us, timing)).await?
     } else if request.options.waits_for_repairs {
         // A read for a client of the change feed returns only once R replicas have stored its result.
-        Box::pin(state.service().read_settled(read_request(state, request))).await
+        Box::pin(state.service().read_settled(read_request(state, request))).await?
     } else {
-        fetch_eventual(state, request, reserved, timing).await
+        fetch_eventual(state, request, reserved, timing).await?
     };
 
-    if let Ok(read) = &mut read {
-        read.object.render();
-        request.note_bytes(state, || live_bytes(read, state.service().wall_us()));
-    }
-    read
+    read.object.render();
+    request.note_bytes(state, || live_bytes(&read, began_us));
+    Ok(Fetched { read, began_us })
 }
 
 /// An ordinary quorum read in an eventual bucket.

@@ -70,10 +70,11 @@ pub(super) async fn excuse_non_growing_put(
         return Err(refusal);
     }
 
-    let read = get::fetch(state, request, timing).await;
-    let read = read.map_err(|failure| failed(state, failure, request, RequestKind::Write))?;
+    let fetched = get::fetch(state, request, timing).await;
+    let get::Fetched { read, began_us } =
+        fetched.map_err(|failure| failed(state, failure, request, RequestKind::Write))?;
 
-    let live = read.object.live(state.service().wall_us());
+    let live = read.object.live(began_us);
     let stored_bytes = live.map(|version| version_bytes(version.value.as_ref(), &version.metadata)).max();
     let new_bytes = version_bytes(change.value.as_ref(), &change.metadata);
 
@@ -110,7 +111,7 @@ pub(super) async fn read_absence(
     let now = state.service().now();
     request.deadline = now + request.deadline.saturating_sub(now) / 2;
 
-    let read = get::fetch(state, &request, timing).await.ok()?;
+    let read = get::fetch(state, &request, timing).await.ok()?.read;
     // An *unwritten* register is a linearizable key that has a row but never had a value, because only refused or
     // undecided requests have touched it.
     let is_absent = read.object.siblings.is_empty() || read.object.is_unwritten_register();

@@ -22,15 +22,16 @@ use crate::routes::kv::operation::WriteKind;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Reads a register.
+/// Reads a register. `began_us` is the current time, which decides whether its value has expired.
 pub(crate) async fn read(
     state: &HttpState,
     request: &ObjectRequest,
+    began_us: u64,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
     match carry_out(state, request, Operation::Read, timing).await? {
         RegisterAnswer::Read(mut read) => {
-            narrow_context(&mut read.object, state.service().wall_us());
+            narrow_context(&mut read.object, began_us);
             Ok(read)
         }
         // No node sends these in response to a read.

@@ -295,16 +295,16 @@ async fn read(
     request: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<(Option<Bytes>, Condition), Problem> {
-    let read = get::fetch(http, request, timing).await;
+    let fetched = get::fetch(http, request, timing).await;
     // The client's request is a write, so the error must state an outcome, even though this step only reads.
-    let object = read.map_err(|failure| failed(http, failure, request, RequestKind::Write))?.object;
+    let get::Fetched { read, began_us } =
+        fetched.map_err(|failure| failed(http, failure, request, RequestKind::Write))?;
 
     // `shown` yields the versions that a reader sees. If there are several, every node takes the same first one.
-    let now_us = http.service().wall_us();
     let conflict = request.bucket.conflict;
-    let value = object.shown(now_us, conflict).next().and_then(|version| version.value.clone());
+    let value = read.object.shown(began_us, conflict).next().and_then(|version| version.value.clone());
 
-    let unchanged = match object.etag(now_us, conflict) {
+    let unchanged = match read.object.etag(began_us, conflict) {
         Some(etag) => Condition::AnyOf(Box::new([etag])),
         None => Condition::Absent,
     };

@@ -164,7 +164,7 @@ impl ExistingObject {
         }
 
         request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.bucket.w);
-        let read = get::fetch(state, request, timing).await.map_err(|failure| {
+        let get::Fetched { read, .. } = get::fetch(state, request, timing).await.map_err(|failure| {
             let problem = failed(state, failure, request, RequestKind::Write);
             // If no majority could be reached, the error says that it is the replacement that needs one.
             MajorityReason::Replacement.explain(state, request, problem)

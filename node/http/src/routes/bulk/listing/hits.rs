@@ -117,7 +117,8 @@ impl ListingRequest {
 
             // This request is never sent. Its method `hit` only checks the row against the query and the client's
             // cursor, so its limit and deadline do not matter.
-            let request = self.list_request(state, self.scope.after.clone(), 1, Now::ZERO);
+            let template = self.list_request(state, self.scope.after.clone(), 1, Now::ZERO);
+            let request = ListRequest { now_us: page.now_us, ..template };
             if let Some(hit) = request.hit(&item.key, row) {
                 page.place(hit, order);
             }

@@ -66,8 +66,8 @@ pub(super) async fn renew(
     let mut has_met_other_write = false;
 
     while state.service().now() < request.deadline {
-        let read = match get::fetch(state, &request, timing).await {
-            Ok(read) => read,
+        let get::Fetched { read, began_us } = match get::fetch(state, &request, timing).await {
+            Ok(fetched) => fetched,
             // Rare: the previous pass has lost against another write, and has set `request.context` so that this read
             // must include that write. It cannot yet, because the write is still in its coordinator's queue.
             Err(Failure::ContextNotReached) if has_met_other_write => {
@@ -80,7 +80,7 @@ pub(super) async fn renew(
         // If this is a retry, the key may have the receipt of an earlier attempt, under the id that all attempts share.
         let earlier_receipt =
             idempotency_key.and_then(|key| read.object.receipts().of(key.renewal_write_name().id.get()));
-        let version = match version_to_renew(&request, &read, client_condition, state.service().wall_us()) {
+        let version = match version_to_renew(&request, &read, client_condition, began_us) {
             Ok(version) => version,
             // The key has no value, has siblings, or fails the client's condition. A retry still succeeds if an earlier
             // attempt did.
