@@ -242,7 +242,8 @@ fn a_replica_that_has_not_finished_the_index_has_no_vote() {
     build(&world.stores[&NodeId(2)], &fields(&[""]));
     assert_eq!(run(&world, &view, dice, everything()).0, Err(Failure::IndexBuilding(0)));
     build(&world.stores[&NodeId(3)], &fields(&[""]));
-    assert_eq!(run(&world, &view, dice, everything()).0, Ok(ListAnswer::default()));
+    let empty_page = ListAnswer { now_us: NOW_US, ..ListAnswer::default() };
+    assert_eq!(run(&world, &view, dice, everything()).0, Ok(empty_page));
 }
 
 #[test]
