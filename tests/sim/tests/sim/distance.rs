@@ -20,11 +20,11 @@ pub(crate) fn far_zones(seed: u64) -> Setup {
 /// Many registers share a partition, and slow messages make replicas in both regions take over.
 pub(crate) fn far_concurrent_versions(seed: u64) -> Setup {
     let drawn = kinds::regions(2 * seed);
-    let far = |drawn| Geography { round_trip: ms(100), ..drawn };
+    let far = |drawn| Geography { round_trip: ms(200), ..drawn };
     let workload = Workload { regions: 2, ..Workload::new(vec![Bucket::of(Kind::Linearizable)], (10, 4), ms(200)) };
     let (geography, workload) = (drawn.geography.map(far), Some(workload));
     let setup = Setup { kind: "scene", partitions: 8, geography, workload, heals_at: ms(6_000), ..drawn };
-    with_faults(setup, &[], slow_requests(100))
+    with_faults(setup, &[], slow_requests(200))
 }
 
 #[test]

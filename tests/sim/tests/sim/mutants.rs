@@ -179,7 +179,7 @@ searched! {
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
     depends_on_all_members: "depends on all members", followed_cuts 8, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
-    deposes_new_leaders: "deposes new leaders", far_concurrent_versions 93, contract::NAME;
+    deposes_new_leaders: "deposes new leaders", far_concurrent_versions 14, moves::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 9, followers::NAME;
     gossips_the_catalogue: "gossips the catalogue", competing_operators 17, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
