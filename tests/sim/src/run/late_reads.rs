@@ -1,4 +1,4 @@
-//! A node pauses while it has reads in flight. Meanwhile the TTLs that they have found are renewed, and then run out.
+//! A node pauses while it has reads in flight. Meanwhile the value is renewed, and its first expiry time passes.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -82,12 +82,21 @@ impl World {
             self.run_for(ROUND_INTERVAL).await;
         }
 
+        let mut responses = Vec::from_iter(received.try_iter());
+
         let pause = FIRST_TTL + Duration::from_secs(1);
         self.nodes[PAUSED].paused_until = self.now + pause;
         self.call_successfully(request("PATCH", format!("{url}?ttl=1h"), "")).await;
         self.run_for(3 * pause).await;
 
-        let responses = Vec::from_iter(received.try_iter());
+        // Reads that ended before the pause prove nothing.
+        let late_responses = Vec::from_iter(received.try_iter());
+        for read in reads(bucket) {
+            let was_caught = late_responses.iter().any(|(target, _)| *target == read.target);
+            assert!(was_caught, "the pause has caught no {}", read.target);
+        }
+
+        responses.extend(late_responses);
         assert_eq!(responses.len(), sent);
 
         let mut misses = BTreeSet::new();
