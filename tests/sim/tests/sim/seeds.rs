@@ -20,9 +20,10 @@ pub(crate) fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
     (from..from + seeds.max(setting("RONDO_SIM_SEEDS"))).map(kind).collect()
 }
 
-/// The first seeds that draw something which a few arbitrary seeds may lack.
-fn first_with(kind: Kind, seeds: usize, is_wanted: fn(&Setup) -> bool) -> Vec<Setup> {
-    (setting("RONDO_TEST_SEED")..).map(kind).filter(is_wanted).take(seeds).collect()
+/// Seeds that draw something which the [`first`] ones may lack. They begin well after those, so that none runs twice.
+fn further_with(kind: Kind, seeds: usize, is_wanted: fn(&Setup) -> bool) -> Vec<Setup> {
+    let from = setting("RONDO_TEST_SEED") + 1_000;
+    (from..).map(kind).filter(is_wanted).take(seeds).collect()
 }
 
 fn setting(name: &str) -> u64 {
@@ -39,7 +40,7 @@ pub(crate) fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
 fn every_invariant_holds_in_mixed_runs() {
     let has_watch = |setup: &Setup| setup.buckets.iter().any(|bucket| bucket.is_watched);
 
-    run_these([first(kinds::mixed, 12), first_with(kinds::mixed, 3, has_watch)]).check(&[
+    run_these([first(kinds::mixed, 12), further_with(kinds::mixed, 3, has_watch)]).check(&[
         "changes of the catalogue",
         "changes of the mode",
         "events of watches",
