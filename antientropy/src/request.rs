@@ -254,6 +254,23 @@ pub struct RowPage {
     pub spans: u32,
     /// The last row that was examined in the next span; `None` if it has not begun.
     pub after: Option<Bytes>,
+    /// The number of rows that were read but left out, because the other node does not need them. It is not sent.
+    #[serde(skip)]
+    pub skipped_rows: usize,
+    /// The size of those rows. It is not sent either.
+    #[serde(skip)]
+    pub skipped_bytes: usize,
+}
+
+impl RowPage {
+    /// The work that this page has caused on this node, as a share of a full page: from 0 to 1.
+    pub fn fullness(&self) -> f64 {
+        let sent_bytes: usize = self.rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum();
+        let by_bytes = (sent_bytes + self.skipped_bytes) as f64 / VALUES_BYTES_MAX as f64;
+        let by_rows = (self.rows.len() + self.skipped_rows) as f64 / ROWS_MAX as f64;
+
+        by_bytes.max(by_rows).min(1.0)
+    }
 }
 
 /// What the asking node has of a row. From it, the other node works out what the asking node lacks (in `Values`), or
@@ -306,6 +323,17 @@ impl AntiEntropyRequest {
     /// The throttle is told of such requests.
     pub fn is_transfer(&self) -> bool {
         matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_))
+    }
+
+    /// Whether the request asks for the first page of the rows that a new replica lacks in a range.
+    pub fn is_first_page(&self) -> bool {
+        matches!(self, Self::Rows { after: None, .. } | Self::ManyRows { after: None, .. })
+    }
+
+    /// Whether the next request can be one for a [first page](Self::is_first_page). A copy from a distant node may skip
+    /// the leaves, so that its rows follow the stable contexts.
+    pub fn precedes_first_page(&self) -> bool {
+        matches!(self, Self::Leaves { .. } | Self::StableContexts { .. })
     }
 
     /// Whether the request moves data, so that it is throttled while clients have to wait.
@@ -395,6 +423,23 @@ mod tests {
         assert_eq!(AntiEntropyResponse::decode(&answer.encode()), Some(answer));
         assert_eq!(unpacked(&packed(&[1, u64::MAX])).collect::<Vec<_>>(), [1, u64::MAX]);
         assert_eq!(AntiEntropyResponse::decode(&[200]), None);
+    }
+
+    #[test]
+    fn a_page_is_as_full_as_its_rows_or_its_bytes_and_only_the_source_counts_skipped_ones() {
+        let page =
+            |rows, bytes| RowPage { rows: vec![(Bytes::new(), vec![0; bytes].into()); rows], ..RowPage::default() };
+        assert_eq!(page(0, 0).fullness(), 0.0);
+        assert_eq!(page(256, 10).fullness(), 0.25);
+        assert_eq!(page(2, 128 << 10).fullness(), 0.5);
+        assert_eq!(page(1, 4 << 20).fullness(), 1.0);
+
+        let filtered = RowPage { skipped_rows: 256, ..page(256, 10) };
+        assert_eq!(filtered.fullness(), 0.5);
+        assert_eq!(RowPage { skipped_bytes: 512 << 10, ..page(1, 10) }.fullness(), 1.0);
+
+        let received = AntiEntropyResponse::decode(&AntiEntropyResponse::Rows(filtered).encode());
+        assert_eq!(received, Some(AntiEntropyResponse::Rows(page(256, 10))));
     }
 
     /// A node of an earlier release refuses a question that it does not know, and understands the others.

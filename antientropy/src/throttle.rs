@@ -13,7 +13,8 @@
 //! are in `docs/internals/ring.md#the-pace-of-a-move`.
 //!
 //! A *transfer*, which moves a partition's rows to a new replica, has rules of its own. The operator sets its target,
-//! it begins with a pause if there are clients, and the usual p99 hardly rises while it lasts.
+//! it begins with a pause if there are clients, and the usual p99 hardly rises while it lasts. If partitions fill only
+//! part of a page, the pause before each of them is shorter by the same factor.
 
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause with which a partition transfer begins while there are clients. At full speed, the transfer would slow
 /// them down until the feedback takes effect.
 const PAUSE_FIRST: Duration = Duration::from_millis(32);
+/// Even an empty page counts as this share of a full one, because every partition costs some requests and a sync.
+const FULLNESS_MIN: f64 = 1.0 / 16.0;
 /// A transfer counts as ended after this many windows without a page.
 const TRANSFER_WINDOWS: u8 = 10;
 /// The target for p99 outside a transfer, as a multiple of the usual p99. Individual windows exceed the target, and
@@ -59,6 +62,8 @@ pub struct Throttle {
     has_clients: bool,
     /// The number of windows until the current transfer counts as ended; 0 if there is no transfer.
     transfer_windows: u8,
+    /// How full the first page of the latest partition was. The next partition is expected to be similar.
+    first_page_fullness: f64,
     pause: Duration,
 }
 
@@ -72,6 +77,7 @@ impl Throttle {
             usual: None,
             has_clients: false,
             transfer_windows: 0,
+            first_page_fullness: 1.0,
             pause: Duration::ZERO,
         }
     }
@@ -111,12 +117,22 @@ impl Throttle {
 
     /// Notes that this node takes part in the transfer of a partition. Call it for each page.
     pub fn note_transfer(&mut self) {
-        let is_first_page = !self.is_in_transfer();
+        let is_new_transfer = !self.is_in_transfer();
         self.transfer_windows = TRANSFER_WINDOWS;
+        if !is_new_transfer {
+            return;
+        }
 
-        if is_first_page && self.has_clients {
+        // The partitions may have grown since the last transfer.
+        self.first_page_fullness = 1.0;
+        if self.has_clients {
             self.pause = self.pause.max(PAUSE_FIRST);
         }
+    }
+
+    /// Notes how full the first page of a partition was, from 0 to 1.
+    pub fn note_first_page(&mut self, fullness: f64) {
+        self.first_page_fullness = fullness.max(FULLNESS_MIN);
     }
 
     fn is_in_transfer(&self) -> bool {
@@ -133,14 +149,23 @@ impl Throttle {
         self.pause
     }
 
+    /// How long to wait before the first page of a partition. With the whole pause, a move of 1,000 partitions could
+    /// take two minutes even if they were empty.
+    pub fn first_page_pause(&self) -> Duration {
+        self.pause.mul_f64(self.first_page_fullness)
+    }
+
     /// How long to wait before a page from or to another node, whose own throttle asks for `peers_pause`.
     pub fn pause_with(&self, peers_pause: Duration) -> Duration {
         self.pause.max(peers_pause.min(PAUSE_MAX))
     }
 
     /// Like [`pause_with`](Self::pause_with), for a page of a partition that is being transferred.
-    pub fn copy_pause_with(&self, peers_pause: Duration) -> Duration {
-        self.pause_with(peers_pause).min(self.copy_pause_max)
+    pub fn copy_pause_with(&self, peers_pause: Duration, is_first_page: bool) -> Duration {
+        let own_pause = if is_first_page { self.first_page_pause() } else { self.pause };
+        let longer_pause = own_pause.max(peers_pause.min(PAUSE_MAX));
+
+        longer_pause.min(self.copy_pause_max)
     }
 
     /// Updates the usual p99 and the pause from the p99 of a window.

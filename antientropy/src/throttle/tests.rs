@@ -97,11 +97,29 @@ fn by_default_a_transfer_has_a_quarter_of_its_speed_and_never_triples_p99() {
 #[test]
 fn the_longest_pause_of_copies_holds_against_both_nodes_and_not_for_other_work() {
     let mut node = Node::of(&AntiEntropyOptions { transfer_pause_ms_max: 8, ..AntiEntropyOptions::default() });
-    assert_eq!(node.throttle.copy_pause_with(PAUSE_MAX), Duration::from_millis(8));
+    assert_eq!(node.throttle.copy_pause_with(PAUSE_MAX, false), Duration::from_millis(8));
     node.serve(60, 2.0);
     node.transfer(10, |_| 50.0);
-    assert_eq!(node.throttle.copy_pause_with(Duration::ZERO), Duration::from_millis(8));
+    assert_eq!(node.throttle.copy_pause_with(Duration::ZERO, false), Duration::from_millis(8));
     assert_eq!(node.throttle.pause_with(Duration::ZERO), PAUSE_MAX);
+}
+
+#[test]
+fn small_partitions_get_short_pauses_until_a_large_one_or_the_next_transfer() {
+    let mut node = Node::with(2.0);
+    node.transfer(10, |_| 50.0);
+    assert_eq!(node.throttle.first_page_pause(), PAUSE_MAX);
+
+    for (fullness, pause) in [(0.25, PAUSE_MAX / 4), (1.0, PAUSE_MAX), (0.0, PAUSE_MAX / 16)] {
+        node.throttle.note_first_page(fullness);
+        assert_eq!(node.throttle.copy_pause_with(Duration::ZERO, true), pause);
+        assert_eq!(node.throttle.copy_pause_with(Duration::ZERO, false), PAUSE_MAX, "a later page");
+        assert_eq!(node.throttle.copy_pause_with(PAUSE_MAX, true), PAUSE_MAX, "the source had more to read");
+    }
+
+    node.serve(20, 50.0);
+    node.throttle.note_transfer();
+    assert!(node.throttle.first_page_pause() >= PAUSE_FIRST);
 }
 
 #[test]

@@ -187,6 +187,9 @@ pub(crate) fn read(
             if is_wanted(&row) {
                 bytes += row.len() + envelope.len();
                 page.rows.push((row, envelope));
+            } else {
+                page.skipped_rows += 1;
+                page.skipped_bytes += row.len() + envelope.len();
             }
         }
 

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_antientropy::{AntiEntropyOptions, Throttle};
+use rondo_antientropy::{AntiEntropyOptions, AntiEntropyResponse, Throttle};
 use tokio::time::sleep;
 
 /// A queue of jobs. The job that holds the lock is pausing before its next page.
@@ -45,6 +45,19 @@ impl BackgroundThrottle {
         self.throttle.lock().note_transfer();
     }
 
+    /// Tells the throttle how full the first page of a partition was. `response` is what this node has sent or received.
+    pub(crate) fn note_first_page(&self, response: &AntiEntropyResponse) {
+        if let AntiEntropyResponse::Rows(page) = response {
+            let fullness = page.fullness();
+            self.throttle.lock().note_first_page(fullness);
+        }
+    }
+
+    /// Like [`pause`](Self::pause), before the first page of a partition.
+    pub(crate) fn first_page_pause(&self) -> Duration {
+        self.throttle.lock().first_page_pause()
+    }
+
     /// The pause between two pages that protects the clients of this node.
     pub(crate) fn pause(&self) -> Duration {
         self.throttle.lock().pause()
@@ -57,8 +70,8 @@ impl BackgroundThrottle {
     }
 
     /// Waits before a page of a partition transfer, for as long as this node and the peer want.
-    pub(crate) async fn before_copy(&self, peers_pause: Duration) {
-        wait(&self.copies, || self.throttle.lock().copy_pause_with(peers_pause)).await;
+    pub(crate) async fn before_copy(&self, peers_pause: Duration, is_first_page: bool) {
+        wait(&self.copies, || self.throttle.lock().copy_pause_with(peers_pause, is_first_page)).await;
     }
 
     /// Waits before a page of other work. `peers_pause` is zero if no other node takes part.
@@ -104,7 +117,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_node_without_clients_copies_one_page_at_a_time_if_its_sources_have_some() {
         let (pace, pause) = (BackgroundThrottle::new(&AntiEntropyOptions::default()), Duration::from_millis(30));
-        let copy = |peers_pause| waited(pace.before_copy(peers_pause));
+        let copy = |peers_pause| waited(pace.before_copy(peers_pause, false));
         let waits = tokio::join!(biased; copy(pause), copy(pause), copy(Duration::ZERO));
         assert_eq!(waits, (pause, pause * 2, Duration::ZERO));
     }
@@ -112,7 +125,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn other_work_waits_for_the_longer_pause_of_both_nodes_and_not_for_copies() {
         let pace = throttled();
-        let (pause, copy) = (pace.pause(), || waited(pace.before_copy(Duration::ZERO)));
+        let (pause, copy) = (pace.pause(), || waited(pace.before_copy(Duration::ZERO, false)));
         let page = |peers_pause| waited(pace.before_page(peers_pause));
         let waits = tokio::join!(biased; copy(), copy(), page(pause / 2), page(pause * 2));
         assert_eq!(waits, (pause, pause * 2, pause, pause * 3));

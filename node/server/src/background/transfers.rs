@@ -236,7 +236,7 @@ impl TransferDriver {
         let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
         // A bulk request is one that moves rows.
         if request.is_bulk() && !is_urgent() {
-            self.anti_entropy.pace.before_copy(*peers_pause).await;
+            self.anti_entropy.pace.before_copy(*peers_pause, request.is_first_page()).await;
         }
 
         // If this node has no clients and neither node wants a pause, first ask a nearby peer for a larger page. That

@@ -49,6 +49,8 @@ impl AntiEntropy {
 
         let request = AntiEntropyRequest::decode(body);
         let carries_values = request.as_ref().is_some_and(LargeRepairs::carries_values);
+        let is_first_page = request.as_ref().is_some_and(AntiEntropyRequest::is_first_page);
+        let precedes_first_page = request.as_ref().is_some_and(AntiEntropyRequest::precedes_first_page);
 
         let answer = match request {
             // `ManyRows` asks for an extra large page, which would delay clients. It is refused unless this node is
@@ -64,7 +66,12 @@ impl AntiEntropy {
             None => AntiEntropyResponse::Refused,
         };
 
-        let pause_ms = u16::try_from(self.pace.pause().as_millis()).unwrap_or(u16::MAX);
+        if is_first_page {
+            self.pace.note_first_page(&answer);
+        }
+
+        let pause = if precedes_first_page { self.pace.first_page_pause() } else { self.pace.pause() };
+        let pause_ms = u16::try_from(pause.as_millis()).unwrap_or(u16::MAX);
         head.extend(pause_ms.to_le_bytes());
         let response = answer.encode_after(head);
 

@@ -208,6 +208,9 @@ impl AntiEntropy {
         let (pause_ms, encoded_answer) = response.split_first_chunk::<2>()?;
         let answer = AntiEntropyResponse::decode(encoded_answer)?;
         let pause = Duration::from_millis(u16::from_le_bytes(*pause_ms).into());
+        if request.is_first_page() {
+            self.pace.note_first_page(&answer);
+        }
 
         Some((answer, pause))
     }
