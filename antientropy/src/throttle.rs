@@ -32,8 +32,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause with which a partition transfer begins while there are clients. At full speed, the transfer would slow
 /// them down until the feedback takes effect.
 const PAUSE_FIRST: Duration = Duration::from_millis(32);
-/// Even an empty page counts as this share of a full one, because every partition costs some requests and a sync.
-const FULLNESS_MIN: f64 = 1.0 / 16.0;
+/// Even an empty page counts as this share of a full one. Every partition also costs several requests and its part in
+/// the changes of the topology, and clients would notice those with a shorter pause.
+const FULLNESS_MIN: f64 = 0.25;
 /// A transfer counts as ended after this many windows without a page.
 const TRANSFER_WINDOWS: u8 = 10;
 /// The target for p99 outside a transfer, as a multiple of the usual p99. Individual windows exceed the target, and

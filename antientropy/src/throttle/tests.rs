@@ -110,7 +110,7 @@ fn small_partitions_get_short_pauses_until_a_large_one_or_the_next_transfer() {
     node.transfer(10, |_| 50.0);
     assert_eq!(node.throttle.first_page_pause(), PAUSE_MAX);
 
-    for (fullness, pause) in [(0.25, PAUSE_MAX / 4), (1.0, PAUSE_MAX), (0.0, PAUSE_MAX / 16)] {
+    for (fullness, pause) in [(0.5, PAUSE_MAX / 2), (1.0, PAUSE_MAX), (0.0, PAUSE_MAX / 4)] {
         node.throttle.note_first_page(fullness);
         assert_eq!(node.throttle.copy_pause_with(Duration::ZERO, true), pause);
         assert_eq!(node.throttle.copy_pause_with(Duration::ZERO, false), PAUSE_MAX, "a later page");
