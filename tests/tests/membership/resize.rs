@@ -59,6 +59,8 @@ fn a_smaller_n_keeps_the_writes_that_the_remaining_replica_has_missed() {
         let obstacle = &transfers["members"][0]["obstacles"][0];
         holds(obstacle["obstacle"] == "member-down" && obstacle["node"] == "n3", || transfers.to_string())
     });
+    are_read(&cluster.nodes()[..2], &keys[..20]);
+
     // Partitions may have begun to move before n3 was known to be down. Until the voters take that back, a write needs
     // the new replica too, which can be n3.
     eventually(RESIZED, "the partitions to return to their old replicas", || {
@@ -69,7 +71,6 @@ fn a_smaller_n_keeps_the_writes_that_the_remaining_replica_has_missed() {
         let written = cluster[1].object("PUT", "b", key).body(key.clone()).send().expect(204);
         assert_eq!(written.header("Rondo-Acks"), Some("2/3"), "1 of 1 is a majority");
     }
-    are_read(&cluster.nodes()[..2], &keys[..20]);
 
     cluster[2].start();
     resized(&cluster, 1);
